@@ -120,6 +120,10 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
     };
     let storage = restore.key.storage(&restore.backup)?;
     let until = backup::restore(&storage, &restore.data_dir, moment, restore.history, &warn)?;
+    // The other tables work, and the files may be put back later.
+    for problem in backup::missing_cold_files(&restore.data_dir) {
+        warn(problem);
+    }
     writeln!(
         std::io::stdout(),
         "restored to commit {} of {}; serve it with ndb serve --data-dir {}",

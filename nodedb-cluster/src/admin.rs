@@ -48,6 +48,11 @@ fn identity(data_dir: &Path) -> Result<Identity> {
     Ok(keyring(data_dir)?.newest)
 }
 
+/// Returns the id of the cluster that a data directory belongs to. A forced recovery gives it a new one.
+pub fn cluster_id(data_dir: &Path) -> Result<u64> {
+    Ok(identity(data_dir)?.cluster)
+}
+
 fn keyring(data_dir: &Path) -> Result<Keyring> {
     if !is_member(data_dir) {
         let message = format!(

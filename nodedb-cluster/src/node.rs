@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use nodedb_bridge::clock::{Clock, TimeSource};
+use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::flow::Flow;
 use nodedb_bridge::replica::{Difference, NO_MAJORITY, NodeInfo, RaftEnds};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
@@ -274,7 +274,12 @@ impl Cluster {
 
     /// Connects the cores to Raft after they have replayed their WALs. They act as a follower until
     /// [`Cluster::begin_tenure`] is called. Fails with XX001 if the data files are older than the Raft log (R9).
-    pub fn attach(&mut self, ends: RaftEnds, clock: Arc<Clock>) -> Result<()> {
+    pub fn attach(
+        &mut self,
+        ends: RaftEnds,
+        clock: Arc<Clock>,
+        snapshots: Arc<Snapshots>,
+    ) -> Result<()> {
         assert!(self.driver.is_none(), "the last cores were detached");
         assert!(self.has_data(), "the cores start after the first snapshot");
         let shared = self.handle.shared.clone();
@@ -293,6 +298,7 @@ impl Cluster {
         *lock(&shared.cores) = Some(Arc::new(Cores {
             replica: ends.replica.clone(),
             clock: clock.clone(),
+            snapshots,
             low: ends.low.clone(),
             wakes: ends.core_wakes.clone(),
         }));
@@ -385,6 +391,17 @@ impl Handle {
     /// Returns the cluster's members, with the latest information that this node has about each.
     pub fn nodes(&self) -> Vec<NodeInfo> {
         describe(self.shared.shown_members())
+    }
+
+    /// Returns the oldest MVCC snapshot that each other node may still use. It is `None` unless the node has just reported it.
+    pub fn oldest_snapshots(&self) -> Vec<Option<CommitTs>> {
+        let oldest = |member: Member| {
+            let status = member.status.filter(|_| member.is_reachable)?;
+            status.release.oldest_snapshot.map(CommitTs)
+        };
+        let members = self.shared.members().into_iter();
+        let others = members.filter(|member| member.id != self.id());
+        others.map(oldest).collect()
     }
 
     /// Returns the id of the cluster's leader. Returns `None` if the leader is unknown, is unreachable, or is this node.

@@ -22,7 +22,7 @@ pub(crate) const FIRST: u16 = 3;
 /// The lowest cluster version that this program supports.
 pub const OLDEST: u16 = 3;
 /// The highest cluster version that this program supports.
-pub const NEWEST: u16 = 6;
+pub const NEWEST: u16 = 7;
 
 /// The version that introduced Raft entries with compressed WAL records.
 pub(crate) const COMPRESSED_ENTRIES: u16 = 4;
@@ -83,7 +83,7 @@ impl From<String> for NodeRecord {
         NodeRecord {
             address: value(&text),
             version: attribute(&text, "version").unwrap_or(FIRST),
-            is_replica: attribute(&text, "replica") == Some(1),
+            is_replica: attribute(&text, "replica") == Some(1_u16),
             certificates: by_generation(&text, "certificate.", str::to_owned),
             offers: by_generation(&text, "offer.", |offer| Offer(offer.to_owned())),
         }
@@ -117,6 +117,8 @@ pub struct Release {
     pub active: u16,
     /// The highest cluster version that the node supports.
     pub max: u16,
+    /// The oldest MVCC snapshot that the node may still use. It is here because only this part of a status can grow.
+    pub oldest_snapshot: Option<u64>,
 }
 
 impl From<String> for Release {
@@ -125,13 +127,18 @@ impl From<String> for Release {
             name: value(&text),
             active: attribute(&text, "active").unwrap_or(FIRST),
             max: attribute(&text, "max").unwrap_or(FIRST),
+            oldest_snapshot: attribute(&text, "snapshot"),
         }
     }
 }
 
 impl From<Release> for String {
-    fn from(Release { name, active, max }: Release) -> String {
-        format!("{name} active={active} max={max}")
+    fn from(own: Release) -> String {
+        let text = format!("{} active={} max={}", own.name, own.active, own.max);
+        match own.oldest_snapshot {
+            Some(oldest) => format!("{text} snapshot={oldest}"),
+            None => text,
+        }
     }
 }
 
@@ -139,7 +146,7 @@ fn value(text: &str) -> String {
     text.split(' ').next().unwrap_or_default().to_owned()
 }
 
-fn attribute(text: &str, name: &str) -> Option<u16> {
+fn attribute<T: std::str::FromStr>(text: &str, name: &str) -> Option<T> {
     let mut pairs = text.split(' ').skip(1).filter_map(|a| a.split_once('='));
     pairs.find(|(known, _)| *known == name)?.1.parse().ok()
 }

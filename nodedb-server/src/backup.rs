@@ -3,6 +3,7 @@
 //! `nodedb_data::backup` does the copying. A location holds one backup, or the archives of several nodes of a cluster.
 
 mod archive;
+mod cold;
 mod cores;
 mod encryption;
 mod histories;
@@ -179,11 +180,22 @@ pub fn restore(
         })
 }
 
+/// Returns the problems of the cold tables in a restored data directory: files that are missing, or have other sizes.
+pub fn missing_cold_files(data_dir: &Path) -> Vec<String> {
+    let mut findings = Findings::default();
+    match cold::of_stopped(data_dir) {
+        Ok(tables) => cold::check(&tables, false, &mut findings),
+        Err(failure) => findings.add(data_dir, format!("cold tables were not checked: {failure}")),
+    }
+    findings.problems
+}
+
 /// Restores one base and its log up to `until`. After a failure the data directory is empty again.
 fn restore_base(backup: &Backup, base: Base, data_dir: &Path, until: CommitTs) -> Result<CommitTs> {
     let (stored, database) = (manifest_of(backup)?, data_dir::random_word()?);
     with_io(IoChoice::Threads, async |io| {
         let manifest = Manifest {
+            format: data_dir::FORMAT,
             database: format!("{database:016x}"),
             restored: true,
             ..stored
@@ -220,12 +232,18 @@ fn manifest_of(backup: &Backup) -> Result<Manifest> {
     data_dir::read_manifest(backup.objects.location(), &String::from_utf8_lossy(&bytes))
 }
 
-/// Verifies the backups at a location, or a stopped data directory, by reading every byte.
+/// Verifies the backups at a location, or a stopped data directory, by reading every byte. That includes the files of the
+/// tables that are cold at the newest moment.
 pub fn check(storage: &Storage) -> Result<Findings> {
     if let Location::Local(dir) = &storage.location
         && crate::verify::is_data_dir(dir)
     {
-        return crate::verify::stopped(dir);
+        let mut findings = crate::verify::stopped(dir)?;
+        if findings.problems.is_empty() {
+            let tables = findings.note(cold::of_stopped(dir))?;
+            cold::check(&tables.unwrap_or_default(), true, &mut findings);
+        }
+        return Ok(findings);
     }
     let mut all = Findings::default();
     for own in storage.with_nodes()? {
@@ -248,8 +266,14 @@ pub fn check(storage: &Storage) -> Result<Findings> {
         let (backups, hiding) = open_all(storage, &drop)?;
         all.problems
             .extend(hiding.iter().map(|failure| failure.message().to_owned()));
-        for backup in backups {
-            manifest_of(&backup)?;
+        for backup in &backups {
+            manifest_of(backup)?;
+        }
+        // The archive of a node that has stopped long ago names tables that were dropped since.
+        let newest = |backup: &&Backup| backup.contents.range().map(|(_, until)| until);
+        if let Some(backup) = backups.iter().max_by_key(newest) {
+            let tables = all.note(backup.cold_tables().and_then(|own| cold::decode(&own)))?;
+            cold::check(&tables.unwrap_or_default(), true, &mut all);
         }
     }
     Ok(all)
@@ -265,7 +289,7 @@ mod tests {
         let (backup, data) = (root.join("backup"), root.join("data"));
         fs::create_dir_all(&backup).unwrap();
         let sum = |text: &str| format!("{:08x}", crc32c::crc32c(text.as_bytes()));
-        let older = data_dir::FORMAT - 1;
+        let older = data_dir::OLDEST_FORMAT - 1;
         let manifest = format!("format = {older}\n");
         let list = format!(
             "nodedb backup 1\ndatabase 00000000000000aa\nfile {} {} data-manifest\n",

@@ -22,9 +22,11 @@ use nodedb_types::failure::OTHER_FORMAT_HINT;
 use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
 
-/// The version of the data directory format that this build reads and writes. It also covers the rows of the catalog. A
-/// directory or a backup of any other version is refused.
-pub const FORMAT: u32 = 10;
+/// The version of the data directory format that this build reads and writes. It also covers the rows of the catalog.
+pub const FORMAT: u32 = 11;
+/// The oldest version that this build reads. It only lacks tablespaces. A directory or a backup of a version outside of
+/// this range is refused.
+pub const OLDEST_FORMAT: u32 = 10;
 
 /// The entries that a file system or a storage system puts into a new volume. A directory with only these counts as empty.
 pub(crate) const VOLUME_ENTRIES: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
@@ -151,7 +153,23 @@ impl DataDir {
             }
             Err(e) => return Err(io("cannot read", &file, &e)),
         };
-        DataDir::checked(path, manifest, text, shards, lock)
+        DataDir::checked(path, manifest, text, shards, lock).map(DataDir::converted)
+    }
+
+    /// Gives the directory of a single server the newest format, so that older programs refuse it by its version. In a cluster,
+    /// the cluster version does that.
+    fn converted(mut self) -> DataDir {
+        let manifest = Manifest {
+            format: FORMAT,
+            ..self.manifest.clone()
+        };
+        // A full disk must not fail the start (N1). Older programs also refuse a catalog that has a tablespace.
+        if manifest != self.manifest
+            && let Ok(text) = write_manifest(&self.path, &manifest)
+        {
+            (self.manifest, self.text) = (manifest, text);
+        }
+        self
     }
 
     /// Duplicates the file descriptor that holds the data directory's lock.
@@ -399,7 +417,7 @@ pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
         .map_err(|e: toml::de::Error| corrupt(e.message().to_owned()))?;
     // The format is looked at first: what else another one holds is its own business.
     match table.get("format").and_then(toml::Value::as_integer) {
-        Some(format) if format != i64::from(FORMAT) => {
+        Some(format) if !(i64::from(OLDEST_FORMAT)..=i64::from(FORMAT)).contains(&format) => {
             let message = format!(
                 "{} has format version {format}; this program reads version {FORMAT}",
                 path.display()
@@ -543,7 +561,7 @@ mod tests {
         assert_eq!(failure.code(), SqlState::FormatVersion);
         assert!(failure.message().contains("format version 99"));
         let (lines, _) = made.split_once("crc32c").unwrap();
-        for format in 1..FORMAT {
+        for format in 1..OLDEST_FORMAT {
             let older = lines.replace(&format!("format = {FORMAT}"), &format!("format = {format}"));
             let older = older.clone() + &sum_line(&older);
             fs::write(path.join("manifest"), &older).unwrap();

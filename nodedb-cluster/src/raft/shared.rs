@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use nodedb_bridge::budget::descriptors::Opening;
-use nodedb_bridge::clock::{Clock, TimeSource};
+use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::event::LowMark;
 use nodedb_bridge::replica::{NO_MAJORITY, NOT_COMMITTING, Replica};
 use nodedb_bridge::wake::Wake;
@@ -89,6 +89,7 @@ pub trait Host: Send + Sync {
 pub struct Cores {
     pub replica: Arc<Replica>,
     pub clock: Arc<Clock>,
+    pub snapshots: Arc<Snapshots>,
     pub low: Vec<Arc<LowMark>>,
     pub wakes: Vec<Arc<Wake>>,
 }
@@ -410,6 +411,7 @@ impl Shared {
                 name: env!("CARGO_PKG_VERSION").to_owned(),
                 active,
                 max: self.profile.version_max,
+                oldest_snapshot: self.cores().map(|cores| cores.snapshots.oldest().0),
             },
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Each core compares its indexes with its rows. This module checks what spans cores: every value of a unique index has
 //! one entry, and the rows satisfy their constraints. It uses the code that validates a new constraint (C1). `CHECK AUDIT`
-//! recomputes the hashes of the audit log.
+//! recomputes the hashes of the audit log. The files of a cold table are read, and compared with their checksums.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use nodedb_bridge::request::{Op, Statement};
 use nodedb_ddl::table::{alter, revalidate};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::statement::transaction::Isolation;
+use nodedb_transaction::execute::compute::offload;
 use nodedb_transaction::execute::nested::RunAs;
 use nodedb_transaction::execute::read;
 use nodedb_transaction::node::cancel::Deadline;
@@ -20,7 +21,7 @@ use nodedb_transaction::node::cluster::Cluster;
 use nodedb_transaction::persist::audit;
 use nodedb_transaction::transaction::{StatementContext, Transaction};
 use nodedb_transaction::write::{Entries, exclusion};
-use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, Value};
+use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, SqlState, Value};
 use sqlparser::ast;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -140,21 +141,36 @@ async fn problems_of(
 ) -> Result<Vec<RecordBatch>> {
     let context = session.statement_context([(collection.id, collection.version)].into(), deadline);
     let (statement, _guard) = context.snapshot();
-    let dispatcher = &session.worker.dispatcher;
-    let findings = async {
-        let readers = dispatcher
-            .broadcast(&statement, |_| Op::Check {
-                collection: collection.id,
-            })
-            .await;
-        let parts = readers.into_iter().map(|r| dispatcher.batches(r));
-        futures::future::join_all(parts).await
-    };
-    let parts = deadline.guard(findings).await?;
-    let parts: Result<Vec<_>> = parts.into_iter().collect();
-    let mut batches: Vec<RecordBatch> = parts?.into_iter().flatten().collect();
-    let mut problems = Vec::new();
-    for index in catalog.indexes_of(collection.id) {
+    let (mut batches, mut problems) = (Vec::new(), Vec::new());
+    if let Some(cold) = collection.properties.cold.clone() {
+        let files = session.worker.node.file_sets()?;
+        let verify = move || files.check(&cold.set, true);
+        match offload(&session.worker, deadline, verify).await {
+            // The checks of its constraints would fail on the same damage.
+            Err(failure) if failure.code() == SqlState::DataCorrupted => {
+                let damage = problem(&collection.name, failure.message().to_owned());
+                batches.extend(utility::rows(&columns(), vec![damage])?);
+                return Ok(batches);
+            }
+            verified => verified?,
+        }
+    } else {
+        let dispatcher = &session.worker.dispatcher;
+        let findings = async {
+            let readers = dispatcher
+                .broadcast(&statement, |_| Op::Check {
+                    collection: collection.id,
+                })
+                .await;
+            let parts = readers.into_iter().map(|r| dispatcher.batches(r));
+            futures::future::join_all(parts).await
+        };
+        for part in deadline.guard(findings).await? {
+            batches.extend(part?);
+        }
+    }
+    let is_local = |_: &&Arc<Index>| !collection.is_cold();
+    for index in catalog.indexes_of(collection.id).filter(is_local) {
         if catalog.is_invalid_on_history(index) {
             let what = "the index is invalid on the history until REINDEX";
             problems.push(problem(&index.name, what.to_owned()));
@@ -190,7 +206,7 @@ async fn problems_of(
 fn led_cluster<'a>(session: &'a Session, statement: &str) -> Result<&'a Cluster> {
     session.check_leading(statement)?;
     let Some(cluster) = session.worker.node.cluster() else {
-        let code = nodedb_types::SqlState::ObjectNotInPrerequisiteState;
+        let code = SqlState::ObjectNotInPrerequisiteState;
         return Err(Failure::new(code, "this node belongs to no cluster"));
     };
     Ok(cluster)

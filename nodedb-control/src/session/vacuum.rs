@@ -6,14 +6,16 @@ use std::sync::Arc;
 
 use nodedb_bridge::replica::ERASURE_VERSION;
 use nodedb_bridge::space::Retainer;
+use nodedb_ddl::lake::sweep;
 use nodedb_transaction::catalog::audit::REMOVAL;
 use nodedb_transaction::catalog::consumer::shown;
+use nodedb_transaction::catalog::file_set::{Entry, Purpose};
 use nodedb_transaction::catalog::system;
 use nodedb_transaction::execute::analyze;
 use nodedb_transaction::execute::vacuum::{self, Retained, Scope};
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::node::space::{log_readers, sees_all_sizes};
-use nodedb_transaction::persist::audit;
+use nodedb_transaction::persist::{audit, file_sets};
 use nodedb_transaction::write::audit::By;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 
@@ -55,6 +57,9 @@ pub(super) async fn vacuum(
     if !is_full {
         if start().is_ok() {
             timed(session, deadline, vacuum::plain(worker)).await?;
+            if owns_all {
+                deadline.guard(sweep::now(worker)).await?;
+            }
         } else {
             let message = "skipping VACUUM because this role has run it too often";
             let hint = "One run covers all tables, and compaction goes on in the background.";
@@ -79,6 +84,8 @@ pub(super) async fn vacuum(
     };
     let retained = timed(session, deadline, vacuum::full(worker, &scopes)).await?;
     notices.extend(of_files(session, &retained));
+    deadline.guard(sweep::now(worker)).await?;
+    notices.extend(deadline.guard(of_file_sets(session, &scopes)).await??);
     notices.extend(deadline.guard(of_copies(session, &tables)).await??);
     // The planner's statistics are only in memory, but `pg_stats` shows their values.
     for table in tables {
@@ -165,6 +172,43 @@ fn of_files(session: &Session, retained: &Retained) -> Vec<Failure> {
         all.push(warning("on the other nodes of the cluster", hint));
     }
     all
+}
+
+/// Returns the warnings about file sets. They never change, so they keep the rows and columns that were erased since.
+async fn of_file_sets(session: &Session, scopes: &[Scope]) -> Result<Vec<Failure>> {
+    let (catalog, is_superuser) = (session.catalog(), session.who().is_superuser);
+    let is_covered = |entry: &Entry| {
+        scopes.iter().any(|scope| match scope {
+            Scope::Table(id) => entry.table == *id && entry.database == catalog.database_id(),
+            // Nobody can vacuum a database that was dropped.
+            Scope::Database(id) => {
+                entry.database == *id
+                    || is_superuser && catalog.database_by_id(entry.database).is_none()
+            }
+        })
+    };
+    let mut all = file_sets::read_all(&session.worker).await?;
+    all.retain(|entry| !entry.is_emptied && is_covered(entry));
+    let is_cold = |entry: &Entry| entry.purpose == Purpose::Cold;
+    let kinds = [
+        (
+            all.iter().any(|own| is_cold(own) && own.released.is_none()),
+            "in the files of cold tables",
+            "They keep the columns that were dropped after the move. Move such tables back to pg_default.",
+        ),
+        (
+            all.iter().any(|own| is_cold(own) && own.released.is_some()),
+            "in the files of tables that were cold",
+            "They are deleted after the keep of their tablespace. The view ndb_file_sets lists them.",
+        ),
+        (
+            !all.iter().all(is_cold),
+            "in the files of Iceberg snapshots",
+            "Run REFRESH ICEBERG, and wait until the earlier snapshots have expired. The view ndb_file_sets lists them.",
+        ),
+    ];
+    let found = kinds.into_iter().filter(|(exists, ..)| *exists);
+    Ok(found.map(|(_, place, hint)| warning(place, hint)).collect())
 }
 
 /// Lists the streams and consumers that retain WAL. Those of other databases are named only for a privileged role.

@@ -3,6 +3,7 @@
 use nodedb_types::{Result, SqlState};
 
 use super::contents::Listed;
+use super::name::Name;
 use super::objects::{Objects, read_contents, read_pieces, read_sublist};
 pub use crate::verify::Findings;
 
@@ -40,7 +41,9 @@ pub fn check_backup(objects: &dyn Objects) -> Result<Option<Findings>> {
         {
             newest = list.contents;
         }
-        if !newest.is_expired(file.name) {
+        let is_replaced =
+            matches!(file.name, Name::ColdTables { .. }) && newest.cold_tables() != Some(file);
+        if !newest.is_expired(file.name) && !is_replaced {
             findings.files += 1;
             findings.bytes += file.sum.bytes;
             findings.note(checked)?;

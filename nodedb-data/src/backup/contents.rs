@@ -23,7 +23,9 @@ use crate::wal::{ChainId, Position};
 pub const CONTENTS: &str = "backup.list";
 /// The name of its copy, which is written after it. One of them may be lost, damaged or replaced by an older version.
 pub const CONTENTS_COPY: &str = "backup.list.copy";
-const VERSION: u32 = 4;
+const VERSION: u32 = 5;
+/// A list that names no cold tables has this version, so that the previous release can still read it.
+const VERSION_WITHOUT_COLD: u32 = 4;
 const VERSION_MIN: u32 = 1;
 
 /// Length and checksum of a file.
@@ -217,6 +219,12 @@ impl Contents {
         self.listed().find(|file| file.name == Name::Manifest)
     }
 
+    /// The file that names the cold tables of the newest moment, if there are any.
+    pub fn cold_tables(&self) -> Option<Listed> {
+        let mut files = self.files.iter().copied();
+        files.find(|file| matches!(file.name, Name::ColdTables { .. }))
+    }
+
     /// The total size of the backup's data files, in bytes.
     pub fn bytes(&self) -> u64 {
         let own = self.listed().map(|file| file.sum.bytes);
@@ -311,8 +319,9 @@ impl Contents {
     }
 
     pub fn encode(&self) -> String {
+        let version = self.cold_tables().map_or(VERSION_WITHOUT_COLD, |_| VERSION);
         let mut lines = vec![
-            format!("nodedb backup {VERSION}"),
+            format!("nodedb backup {version}"),
             format!("database {:016x}", self.database),
             format!("sequence {}", self.sequence),
             format!("writer {:016x}", self.writer),

@@ -12,7 +12,9 @@ use nodedb_types::lineage::Lineage;
 use nodedb_types::{CommitTs, Failure, Result, ShardId, SqlState, threshold};
 
 use super::base::NewBase;
-use super::contents::{Base, CONTENTS, CONTENTS_COPY, Contents, LogFile, LogList, Run};
+use super::contents::{
+    Base, CONTENTS, CONTENTS_COPY, Contents, Listed, LogFile, LogList, Run, Sum,
+};
 use super::log::{LogCopy, LogFiles};
 use super::name::Name;
 use super::objects::{Objects, Upload, find_unlisted, read_contents, read_sublist};
@@ -126,6 +128,12 @@ pub trait Cores: Send + Sync {
 
     /// The lineage of all records that the cores have logged so far. It sends no request.
     fn lineage(&self) -> Lineage;
+
+    /// The contents of the file that names the cold tables, which is empty if there are none. `None` if the node has not read
+    /// its catalog. It sends no request.
+    fn cold_tables(&self) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 /// The source and the destination of a backup.
@@ -329,6 +337,9 @@ impl BackupWriter {
             next.files.push(upload.put(Name::Manifest, manifest)?);
         }
         let copied_bytes = next.bytes() - self.contents.bytes();
+        if let Some(tables) = task.cores.cold_tables() {
+            name_cold_tables(&mut next, tables, &mut upload)?;
+        }
         next.expire(self.horizon);
         assert!(!next.bases.is_empty(), "a complete backup has a base");
         next.writer = *task.starts.last().expect("the present start has an id");
@@ -377,6 +388,24 @@ impl BackupWriter {
         }
         Ok(())
     }
+}
+
+/// Replaces the list of cold tables if they have changed. It is also written with each base, which must depend on no older
+/// file.
+fn name_cold_tables(next: &mut Contents, tables: Vec<u8>, upload: &mut Upload) -> Result<()> {
+    let (old, base) = (next.cold_tables(), next.bases.last());
+    let is_current = |old: Listed| {
+        old.sum == Sum::of(&tables) && base.is_none_or(|base| base.sequence <= old.name.sequence())
+    };
+    if !old.is_some_and(is_current) {
+        next.files.retain(|file| Some(*file) != old);
+        if !tables.is_empty() {
+            let sequence = next.sequence + 1;
+            let new = upload.put(Name::ColdTables { sequence }, tables)?;
+            next.files.push(new);
+        }
+    }
+    Ok(())
 }
 
 /// Creates the 55000 error for a destination that holds something else. `what` follows its name in the message.

@@ -26,6 +26,8 @@ pub enum Name {
     Log { sequence: u64, piece: u32 },
     /// A sublist of log files, the last of which has this sequence number.
     LogList { sequence: u64 },
+    /// The list of the cold tables and their file sets. A new one replaces it when they change.
+    ColdTables { sequence: u64 },
     /// Uncompressed frames of one WAL segment, as version 1 wrote them.
     PlainLog {
         run: u32,
@@ -46,6 +48,7 @@ impl fmt::Display for Name {
             Name::BaseList { base } => write!(f, "base-{base:06}.list"),
             Name::Log { sequence, piece } => write!(f, "log-{sequence:010}-{piece:06}.data"),
             Name::LogList { sequence } => write!(f, "log-{sequence:010}.list"),
+            Name::ColdTables { sequence } => write!(f, "cold-{sequence:010}.list"),
             Name::PlainLog { run, chain, from } => write!(
                 f,
                 "run-{run:06}-wal-{:08}-{:05}-{:08}-{:08}.log",
@@ -91,6 +94,9 @@ impl Name {
             ["log", sequence] => Name::LogList {
                 sequence: sequence.parse().ok()?,
             },
+            ["cold", sequence] => Name::ColdTables {
+                sequence: sequence.parse().ok()?,
+            },
             ["run", run, "wal", epoch, core, segment, offset] => Name::PlainLog {
                 run: run.parse().ok()?,
                 chain: ChainId {
@@ -119,7 +125,9 @@ impl Name {
     /// The sequence number in the name, or 0 if it has none.
     pub fn sequence(self) -> u64 {
         match self {
-            Name::Log { sequence, .. } | Name::LogList { sequence } => sequence,
+            Name::Log { sequence, .. }
+            | Name::LogList { sequence }
+            | Name::ColdTables { sequence } => sequence,
             _ => 0,
         }
     }
@@ -128,7 +136,8 @@ impl Name {
     pub fn is_before(self, base: u32, sequence: u64) -> bool {
         match self.base() {
             Some(own) => own < base,
-            None => self != Name::Manifest && self.sequence() < sequence,
+            None if matches!(self, Name::Manifest | Name::ColdTables { .. }) => false,
+            None => self.sequence() < sequence,
         }
     }
 }

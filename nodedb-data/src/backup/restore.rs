@@ -73,6 +73,12 @@ impl Backup {
         objects::read(&*self.objects, file)
     }
 
+    /// Reads the list of the tables that were cold at the newest moment. It is empty if there were none.
+    pub fn cold_tables(&self) -> Result<Vec<u8>> {
+        let file = self.contents.cold_tables();
+        file.map_or(Ok(Vec::new()), |file| objects::read(&*self.objects, file))
+    }
+
     /// Restores the backup into `data_dir`, with all commits up to the timestamp `until`. It creates the folders `store`,
     /// `wal` and `inventory` and the file `synced`, and verifies them.
     /// `database` is the id of the new data directory, which is written into the restored files.

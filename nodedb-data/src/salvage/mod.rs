@@ -61,6 +61,28 @@ fn noted<T>(list: &mut Vec<String>, what: &str, read: Result<T>) -> Result<Optio
     }
 }
 
+/// Returns the readable rows that a system table has on the catalog's shard, in the stopped directory `from`. It writes
+/// nothing, and does not report damage.
+pub async fn catalog_rows(
+    io: &Rc<IoHandle>,
+    from: &Directory,
+    space: IdSpace,
+    table: CollectionId,
+) -> Result<Vec<Vec<u8>>> {
+    let (shard, losses) = (ShardId::CATALOG, &mut Losses::default());
+    let mut target = target::Target::new(io, &from.path, ShardIds::new(space, shard, from.shards));
+    target.only = Some((table, BTreeMap::new()));
+    let mut checkpoint = checkpoint::Checkpoint::open(io, from, shard).await?;
+    if let Some(own) = &mut checkpoint {
+        (own.manifest.tables).retain(|entry| entry.collection.id == table);
+        own.copy_rows(&mut target, losses).await?;
+    }
+    let log = log::Log::open(io, from, &|_| Ok(None), losses).await?;
+    log.replay(checkpoint.as_ref(), &mut target, losses).await?;
+    let rows = target.only.into_iter();
+    Ok(rows.flat_map(|(_, rows)| rows.into_values()).collect())
+}
+
 /// Copies what can be read of the stopped directory `from` into the empty directory `to`. The caller writes its manifest.
 /// Fails if `to` cannot be written.
 pub async fn salvage(

@@ -7,12 +7,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::event::EventOp;
-use nodedb_types::row::stub::{is_stub, with_place};
+use nodedb_types::row::stub::{Cell, is_stub, with_place};
+use nodedb_types::row::{RowView, of_cells};
 use nodedb_types::schema::IndexState;
 use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Index, IndexId, Result, SqlState};
 
 use super::{Losses, LostRows};
 use crate::executor::LocalFuture;
+use crate::fields::malformed;
 use crate::io::IoHandle;
 use crate::pace::Budget;
 use crate::shard::Shard;
@@ -39,6 +41,21 @@ pub(super) struct Target<'a> {
     indexes: BTreeMap<IndexId, Arc<Index>>,
     /// The rows that could not be read, and that no later record has replaced or deleted.
     pub lost: BTreeMap<CollectionId, RowKeys>,
+    /// If it is set, the rows of this table are kept here, by their ids. All others are discarded, and nothing is written.
+    pub only: Option<(CollectionId, BTreeMap<u32, Vec<u8>>)>,
+}
+
+/// Puts the `values` that a row stores out of line back into it.
+fn whole_row(row: &[u8], values: &[u8]) -> Result<Vec<u8>> {
+    let view = RowView::new(row)?;
+    let cell = |at| match view.cell(at)? {
+        Cell::Null => Ok(None),
+        Cell::Inline(bytes) => Ok(Some(bytes)),
+        Cell::OutOfLine(range) => Ok(Some(
+            (values.get(range)).ok_or_else(|| malformed("a large row"))?,
+        )),
+    };
+    of_cells(&(0..view.columns()).map(cell).collect::<Result<Vec<_>>>()?)
 }
 
 impl<'a> Target<'a> {
@@ -55,6 +72,7 @@ impl<'a> Target<'a> {
             reads,
             indexes: BTreeMap::new(),
             lost: BTreeMap::new(),
+            only: None,
         }
     }
 
@@ -101,6 +119,15 @@ impl<'a> Target<'a> {
         commit: Commit,
         pieces: Vec<Vec<u8>>,
     ) -> Result<()> {
+        if let Some((wanted, rows)) = &mut self.only {
+            let id = effect.surrogate.get();
+            match effect.op {
+                _ if table.id != *wanted => {}
+                EventOp::Delete => drop(rows.remove(&id)),
+                _ => drop(rows.insert(id, whole_row(&effect.after, &pieces.concat())?)),
+            }
+            return Ok(());
+        }
         if let Some(lost) = self.lost.get_mut(&table.id) {
             lost.remove(&effect.surrogate.get());
         }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock, Weak, mpsc};
 
 use futures::future::{AbortHandle, Abortable};
 use nodedb_bridge::clock::Clock;
@@ -33,6 +33,7 @@ const UNSET_CLOCK_MS_MAX: u64 = 1_000;
 
 pub(crate) struct NodeCores {
     pool: Pool,
+    node: Weak<Node>,
     pub(super) clock: Arc<Clock>,
     pub(super) monitor: Arc<Monitor>,
     lineage: Arc<KnownLineage>,
@@ -42,9 +43,10 @@ pub(crate) struct NodeCores {
 }
 
 impl NodeCores {
-    pub fn new(pool: Pool, node: &Node, replica: Option<Arc<Replica>>) -> NodeCores {
+    pub fn new(pool: Pool, node: &Arc<Node>, replica: Option<Arc<Replica>>) -> NodeCores {
         NodeCores {
             pool,
+            node: Arc::downgrade(node),
             clock: node.clock.clone(),
             monitor: node.monitor.clone(),
             lineage: node.lineage.clone(),
@@ -114,6 +116,11 @@ impl Cores for NodeCores {
         lineage.present =
             (self.replica.as_ref()).map_or(lineage.present, |replica| replica.history());
         lineage
+    }
+
+    fn cold_tables(&self) -> Option<Vec<u8>> {
+        let node = self.node.upgrade()?;
+        (node.catalogs.shared().version() > 0).then(|| super::cold::encode(&node))
     }
 
     fn checkpoint(&self, cancelled: &AtomicBool) -> Result<()> {

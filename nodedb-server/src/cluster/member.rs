@@ -293,7 +293,10 @@ impl Supervisor {
         // A follower cannot know yet whether the superuser has a password, so it asks every client for one.
         let is_on_network = !config.listen.is_loopback();
         node.is_on_network.store(is_on_network, Ordering::Relaxed);
-        if let Err(failure) = self.cluster.attach(ends, node.clock.clone()) {
+        let attached = node.ledger.setup().and_then(|setup| {
+            (self.cluster).attach(ends, node.clock.clone(), setup.snapshots.clone())
+        });
+        if let Err(failure) = attached {
             return planes.stop().and(Err(failure));
         }
         *self.open.lock().unwrap_or_else(PoisonError::into_inner) = Some(OpenPlanes {

@@ -27,6 +27,10 @@ impl Raft for Port {
         self.0.nodes()
     }
 
+    fn oldest_snapshots(&self) -> Vec<Option<CommitTs>> {
+        self.0.oldest_snapshots()
+    }
+
     fn closed(&self) -> CommitTs {
         self.0.closed()
     }

@@ -14,6 +14,7 @@ use super::compute::offload;
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
 use crate::node::space::Measurement;
+use crate::persist::file_sets;
 use nodedb_dispatch::collect::unexpected;
 
 /// The unit of `st_blocks`.
@@ -81,6 +82,8 @@ pub fn measure<'a>(worker: &'a Worker, deadline: &'a Deadline) -> LocalBoxFuture
         if let Some(data_dir) = node.space.data_dir.get().cloned() {
             all.files = offload(worker, deadline, move || Ok(files_of(&data_dir))).await?;
         }
+        all.file_sets = deadline.guard(file_sets::read_all(worker)).await??;
+        all.file_sets.retain(|entry| !entry.is_emptied);
         node.space.publish(all);
         Ok(())
     })

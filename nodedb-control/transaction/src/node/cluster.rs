@@ -20,6 +20,11 @@ pub trait Raft: Send + Sync {
     /// The current Raft term. Each election increases it.
     fn term(&self) -> u64;
     fn nodes(&self) -> Vec<NodeInfo>;
+    /// The oldest MVCC snapshot that each other node may still use, as it has last reported. It is `None` for a node that
+    /// cannot be reached.
+    fn oldest_snapshots(&self) -> Vec<Option<CommitTs>> {
+        Vec::new()
+    }
     /// The closed timestamp: this follower has applied all commits up to it.
     fn closed(&self) -> CommitTs;
     /// How long this node's writes to the Raft log have taken. The histogram is empty if the log is not on a disk.

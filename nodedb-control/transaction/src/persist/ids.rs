@@ -7,10 +7,10 @@ use futures::future::LocalBoxFuture;
 use nodedb_bridge::runtime;
 use nodedb_types::{Failure, Result, SqlState, Value};
 
-use super::store;
+use super::{file_sets, store};
 use crate::catalog::system::{self, COUNTERS};
+use crate::node::Worker;
 use crate::node::ids::{Counter, Drawn};
-use crate::node::{Node, Worker};
 use crate::shutdown;
 
 /// Allocates `count` consecutive ids. The counter is made durable first, so a crash cannot give an id to two objects. Keep
@@ -30,13 +30,20 @@ pub fn draw(
 }
 
 /// Returns the slots that are in use.
-fn used_slots(node: &Node, counter: Counter) -> BTreeSet<u32> {
+async fn used_slots(worker: &Worker, counter: Counter) -> Result<BTreeSet<u32>> {
+    let node = &worker.node;
     // In this order, because an object is published before its reservation ends.
     let mut ids = node.ids.reserved(counter);
     for catalog in node.catalogs.snapshots() {
         counter.add_used(&catalog, &mut ids);
     }
-    ids.iter().map(|id| id % counter.ring().slots).collect()
+    if counter == Counter::Collection {
+        // File sets outlive their table and their tablespace.
+        for entry in file_sets::read_all(worker).await? {
+            ids.extend([entry.table.0, entry.tablespace.0]);
+        }
+    }
+    Ok(ids.iter().map(|id| id % counter.ring().slots).collect())
 }
 
 async fn advance(worker: &Worker, counter: Counter, count: u32) -> Result<Drawn> {
@@ -55,7 +62,7 @@ async fn advance(worker: &Worker, counter: Counter, count: u32) -> Result<Drawn>
     let mut until = known.unwrap_or(ring.slots.into());
     if next + u64::from(count) > until {
         let run = ring
-            .free_run(next, count, &used_slots(node, counter))
+            .free_run(next, count, &used_slots(worker, counter).await?)
             .ok_or_else(|| {
                 Failure::new(
                     SqlState::ProgramLimitExceeded,

@@ -4,6 +4,7 @@
 //! exist, so a role sees it only if it may read all of them (S1).
 
 mod budgets;
+mod file_sets;
 mod owners;
 mod pace;
 pub mod system_rows;
@@ -23,8 +24,10 @@ use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, V
 use super::Node;
 use super::statistics::hides_totals;
 use crate::catalog::Snapshot;
+use crate::catalog::file_set::Entry;
 
 pub(super) use budgets::BudgetTable;
+pub(super) use file_sets::FileSetTable;
 pub use nodedb_dispatch::disk_quota::DiskSize;
 pub use owners::divide_disk;
 pub(super) use view::SpaceTable;
@@ -79,6 +82,8 @@ pub struct Measurement {
     pub cores: SpaceReport,
     /// The allocated bytes of each file and folder in the data directory.
     pub files: BTreeMap<String, u64>,
+    /// The folders in tablespaces whose files are not deleted.
+    pub file_sets: Vec<Entry>,
 }
 
 impl State {

@@ -1,6 +1,7 @@
 //! `ndb_space`: one row for everything that holds disk space. Its `bytes` add up to the size of the data directory.
+//! Its `cold_bytes` are in tablespaces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use arrow::array::RecordBatch;
@@ -11,18 +12,20 @@ use nodedb_types::{Collection, DataType, Result, Value};
 
 use super::{Measurement, sees_all_sizes, sees_size_of};
 use crate::catalog::consumer::{self, shown};
+use crate::catalog::file_set::Purpose;
 use crate::catalog::{Snapshot, system};
 use crate::node::Node;
 use crate::node::virtual_table::{batch_of, columns_of};
 
 const TEXT: DataType = DataType::Text(None);
-const COLUMNS: [(&str, DataType); 6] = [
+const COLUMNS: [(&str, DataType); 7] = [
     ("kind", TEXT),
     ("database", TEXT),
     ("name", TEXT),
     ("table_name", TEXT),
     ("bytes", DataType::Int8),
     ("unwritten_bytes", DataType::Int8),
+    ("cold_bytes", DataType::Int8),
 ];
 
 pub(in crate::node) struct SpaceTable {
@@ -38,6 +41,7 @@ struct Holder {
     name: String,
     table: Option<String>,
     size: Size,
+    cold_bytes: u64,
 }
 
 /// A change stream or a consumer. Each retains the newest WAL of all tables and databases.
@@ -79,10 +83,12 @@ fn of_node(kind: &'static str, name: &str, size: Size) -> Holder {
         name: name.to_owned(),
         table: None,
         size,
+        cold_bytes: 0,
     }
 }
 
 fn add_table(all: &Measurement, catalog: &Snapshot, table: &Collection, holders: &mut Vec<Holder>) {
+    let mut cold = table.properties.cold.as_ref();
     let mut add = |kind, name, size| {
         let (database, table) = (
             Some(catalog.database().name.to_string()),
@@ -94,6 +100,8 @@ fn add_table(all: &Measurement, catalog: &Snapshot, table: &Collection, holders:
             name,
             table,
             size,
+            // The first row is that of the table itself.
+            cold_bytes: cold.take().map_or(0, |cold| cold.set.bytes),
         });
     };
     let kind = match &table.materialized {
@@ -186,13 +194,37 @@ fn add_log(all: &Measurement, readers: Vec<LogReader>, holders: &mut Vec<Holder>
     }
 }
 
+/// Adds the file sets that hold the rows of no table.
+fn add_file_sets(all: &Measurement, catalogs: &[Arc<Snapshot>], holders: &mut Vec<Holder>) {
+    let tables = catalogs.iter().flat_map(|own| own.all_collections());
+    let cold = tables.filter_map(|table| Some(&table.properties.cold.as_ref()?.set.location));
+    let (cold, mut sums) = (BTreeSet::from_iter(cold), BTreeMap::<_, u64>::new());
+    let others = (all.file_sets.iter()).filter(|own| !cold.contains(&own.location));
+    for entry in others {
+        let name = match entry.purpose {
+            Purpose::Cold => "former cold rows",
+            Purpose::Copy | Purpose::Metadata => "copies for Iceberg",
+        };
+        *sums.entry(name).or_default() += entry.bytes();
+    }
+    holders.extend(sums.into_iter().map(|(name, cold_bytes)| Holder {
+        cold_bytes,
+        ..of_node("file sets", name, Size::default())
+    }));
+}
+
 impl SpaceTable {
-    fn holders(&self, node: &Node) -> Vec<Holder> {
-        let (all, sees_all) = (node.space.latest(), sees_all_sizes(&self.reader));
-        let mut catalogs = node.catalogs.snapshots();
+    /// The catalogs of the databases whose sizes the reader may see, beginning with its own.
+    pub(super) fn catalogs(&self, node: &Node) -> Vec<Arc<Snapshot>> {
+        let (mut catalogs, sees_all) = (node.catalogs.snapshots(), sees_all_sizes(&self.reader));
         catalogs.retain(|own| sees_all && own.database_id() != self.catalog.database_id());
         catalogs.insert(0, self.catalog.clone());
-        let mut holders = Vec::new();
+        catalogs
+    }
+
+    fn holders(&self, node: &Node) -> Vec<Holder> {
+        let (all, sees_all) = (node.space.latest(), sees_all_sizes(&self.reader));
+        let (catalogs, mut holders) = (self.catalogs(node), Vec::new());
         for catalog in &catalogs {
             for table in catalog
                 .all_collections()
@@ -205,6 +237,7 @@ impl SpaceTable {
             return holders;
         }
         add_store(&all, &mut holders);
+        add_file_sets(&all, &catalogs, &mut holders);
         add_log(
             &all,
             catalogs.iter().flat_map(|own| log_readers(own)).collect(),
@@ -237,6 +270,7 @@ impl VirtualTable for SpaceTable {
                 own.table.map_or(Value::Null, Value::Text),
                 Value::Int8(own.size.stored as i64),
                 Value::Int8(own.size.unwritten as i64),
+                Value::Int8(own.cold_bytes as i64),
             ]
         };
         let holders = self

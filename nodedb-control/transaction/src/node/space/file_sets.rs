@@ -1,0 +1,107 @@
+//! `ndb_file_sets`: one row for each folder that the node knows in a tablespace.
+//!
+//! A role sees the file sets of the tables whose sizes it may see. Only a superuser sees the locations (O6).
+
+use std::collections::BTreeMap;
+
+use arrow::array::RecordBatch;
+use nodedb_expr::catalog::{ResultColumn, VirtualTable};
+use nodedb_types::{DataType, Result, Value};
+
+use super::view::SpaceTable;
+use super::{sees_all_sizes, sees_size_of};
+use crate::catalog::consumer::shown;
+use crate::catalog::file_set::Entry;
+use crate::node::Node;
+use crate::node::virtual_table::{batch_of, columns_of};
+
+const TEXT: DataType = DataType::Text(None);
+const MOMENT: DataType = DataType::TimestampTz;
+const COLUMNS: [(&str, DataType); 12] = [
+    ("location", TEXT),
+    ("database", TEXT),
+    ("table_name", TEXT),
+    ("purpose", TEXT),
+    ("state", TEXT),
+    ("rows", DataType::Int8),
+    ("files", DataType::Int8),
+    ("bytes", DataType::Int8),
+    ("created_at", MOMENT),
+    ("released_at", MOMENT),
+    ("deleted_after", MOMENT),
+    ("inherited", DataType::Bool),
+];
+
+pub(in crate::node) struct FileSetTable(pub SpaceTable);
+
+impl FileSetTable {
+    fn row(&self, node: &Node, entry: &Entry, names: (String, String)) -> [Value; COLUMNS.len()] {
+        let times = node.clock.wall_times();
+        let is_inherited = !node.ledger.owns(entry);
+        let state = match entry.released {
+            Some(_) => "released",
+            None if entry.is_committed => "in use",
+            None => "writing",
+        };
+        let released_us = entry.released.map(|at| times.unix_us(at));
+        let deleted_us = released_us
+            .zip(entry.kept_us())
+            .filter(|_| !is_inherited)
+            .and_then(|(released, kept)| released.checked_add(kept));
+        let moment = |unix_us: Option<i64>| unix_us.map_or(Value::Null, Value::TimestampTz);
+        let [rows, files, bytes] = match entry.size {
+            Some((rows, files, bytes)) => {
+                [rows, files.into(), bytes].map(|n| Value::Int8(n as i64))
+            }
+            None => [const { Value::Null }; 3],
+        };
+        let location = self.0.reader.is_superuser.then(|| entry.key());
+        [
+            location.unwrap_or(Value::Null),
+            Value::Text(names.0),
+            Value::Text(names.1),
+            Value::Text(entry.purpose.name().to_owned()),
+            Value::Text(state.to_owned()),
+            rows,
+            files,
+            bytes,
+            moment(Some(times.unix_us(entry.begun))),
+            moment(released_us),
+            moment(deleted_us),
+            Value::Bool(is_inherited),
+        ]
+    }
+
+    fn visible_rows(&self, node: &Node) -> Vec<[Value; COLUMNS.len()]> {
+        let (reader, catalogs) = (&self.0.reader, self.0.catalogs(node));
+        let mut tables = BTreeMap::new();
+        for catalog in &catalogs {
+            let all = catalog.all_collections();
+            for table in all.filter(|own| sees_size_of(own, catalog, reader)) {
+                let id = (catalog.database_id(), table.first_id());
+                tables.insert(id, (catalog.database(), table));
+            }
+        }
+        let row = |entry: &Entry| {
+            let names = match tables.get(&(entry.database, entry.table)) {
+                Some((database, table)) => (database.name.to_string(), shown(&table.name)),
+                None if sees_all_sizes(reader) => entry.names.clone(),
+                None => return None,
+            };
+            Some(self.row(node, entry, names))
+        };
+        let all = node.space.latest();
+        all.file_sets.iter().filter_map(row).collect()
+    }
+}
+
+impl VirtualTable for FileSetTable {
+    fn columns(&self) -> Vec<ResultColumn> {
+        columns_of(&COLUMNS)
+    }
+
+    fn rows(&self) -> Result<RecordBatch> {
+        let rows = self.0.node.upgrade().map(|node| self.visible_rows(&node));
+        batch_of(&COLUMNS, rows.into_iter().flatten())
+    }
+}
