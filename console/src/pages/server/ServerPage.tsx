@@ -12,7 +12,7 @@ import { RecordsCard } from "../../ui/RecordsCard";
 import { Empty, ErrorNote, Note } from "../../ui/states";
 import { BackupsTab } from "./BackupsTab";
 import { Load } from "./Load";
-import { Space } from "./Space";
+import { Space, Tablespaces } from "./Space";
 import "./server.css";
 
 const EVERY_MS = 2000;
@@ -44,6 +44,7 @@ function Overview() {
     <div className="page-body">
       {monitors && <Load />}
       {monitors && <Space />}
+      {monitors && <Tablespaces />}
       {monitors === false && (
         <Note>Only superusers and members of pg_monitor see load, sizes and the statements of other roles.</Note>
       )}
