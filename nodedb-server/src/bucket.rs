@@ -6,6 +6,7 @@
 mod digest;
 pub(crate) mod for_files;
 
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use nodedb_files::bucket::{CheckWanted, Entry};
+use nodedb_files::bucket::{CheckWanted, Entry, Reply};
 use nodedb_files::location::Url;
 use nodedb_types::{Failure, Result, SqlState};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
@@ -178,6 +179,13 @@ impl Bucket {
     }
 
     fn wait<T: Send + 'static>(&self, task: BoxFuture<'static, T>) -> Result<T> {
+        self.answer(self.start(task)?)
+    }
+
+    fn start<T: Send + 'static>(
+        &self,
+        task: BoxFuture<'static, T>,
+    ) -> Result<Pending<std::thread::Result<T>>> {
         // Some expressions are bound only on a worker, such as the condition of `COPY`. They can name a view over a bucket.
         if nodedb_control::worker::pool::is_worker_thread() {
             return Err(Failure::unsupported(
@@ -201,7 +209,18 @@ impl Bucket {
         // The receiver may have stopped waiting.
         let (task, handle) = abortable(task.map(move |answer| drop(sender.send(answer))));
         runtime.spawn(task);
-        let answer = Pending::new(result, handle).wait(&*self.check)?;
+        Ok(Pending::new(result, handle))
+    }
+
+    fn answer<T>(&self, pending: Pending<std::thread::Result<T>>) -> Result<T> {
+        // A query that waits for a slow store leaves its place to other queries (O1).
+        let (has_waited, paused) = (Cell::new(false), OnceCell::new());
+        let answer = pending.wait(&|| {
+            if has_waited.replace(true) {
+                paused.get_or_init(nodedb_executor::pause);
+            }
+            (self.check)()
+        })?;
         // The library panics on an endpoint or a credential that does not fit into a request.
         answer.map_err(|_| inaccessible(&self.url(""), "the request is not valid"))
     }
@@ -254,6 +273,26 @@ impl Bucket {
             Err(error) => Err(failure(&self.url(&entry.key), &error)),
         })
         .collect()
+    }
+
+    /// Begins to read an object or a range of it, without waiting. A range gives only the bytes that the object has.
+    pub fn send(&self, key: &str, range: Option<Range<u64>>) -> Result<Reply> {
+        let request = move |client, key| {
+            get(client, key, range.clone(), None).map(|answer| match answer {
+                // The library has no error of its own for the status 416.
+                Err(error) if error.to_string().contains("416 Range Not Satisfiable") => {
+                    Ok(Some((Bytes::new(), None)))
+                }
+                answer => answer,
+            })
+        };
+        let pending = self.start(self.repeated(key, request))?;
+        let (bucket, url) = (self.clone(), self.url(key));
+        Ok(Box::new(move || match existing(bucket.answer(pending)?) {
+            Ok(Some(None)) => Err(too_large(&url)),
+            Ok(found) => Ok(found.flatten().map(|(bytes, _)| bytes)),
+            Err(error) => Err(failure(&url, &error)),
+        }))
     }
 
     pub fn put(&self, key: &str, bytes: Bytes) -> Result<()> {

@@ -16,6 +16,9 @@ pub type CheckWanted = Arc<dyn Fn() -> Result<()> + Send + Sync>;
 /// Prepares requests to the bucket of a URL, without sending one. A wait for a request ends when the check fails.
 pub type OpenBucket = fn(&Url, CheckWanted) -> Result<Arc<dyn Bucket>>;
 
+/// Waits for the answer to a read, which is `None` if the object does not exist. Dropping it cancels the read.
+pub type Reply = Box<dyn FnOnce() -> Result<Option<Bytes>> + Send>;
+
 /// One version of an object.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
@@ -38,6 +41,12 @@ pub trait Bucket: Send + Sync {
 
     /// Reads ranges of objects, all at once. Fails if an object no longer has the version of its entry.
     fn ranges(&self, ranges: &[(&Entry, Range<u64>)]) -> Result<Vec<Bytes>>;
+
+    /// Begins to read an object or a range of it, without waiting. A range gives only the bytes that the object has.
+    fn send(&self, key: &str, range: Option<Range<u64>>) -> Result<Reply>;
+
+    /// Deletes all objects under a prefix, at any depth.
+    fn remove(&self, prefix: &str) -> Result<()>;
 
     /// Begins to write an object whose size is not known yet.
     fn upload(&self, key: &str) -> Box<dyn Upload>;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nodedb_files::bucket::{self, CheckWanted, Entry};
+use nodedb_files::bucket::{self, CheckWanted, Entry, Reply};
 use nodedb_files::location::Url;
 use nodedb_types::Result;
 
@@ -29,6 +29,21 @@ impl bucket::Bucket for Bucket {
 
     fn ranges(&self, ranges: &[(&Entry, Range<u64>)]) -> Result<Vec<Bytes>> {
         Bucket::ranges(self, ranges)
+    }
+
+    fn send(&self, key: &str, range: Option<Range<u64>>) -> Result<Reply> {
+        Bucket::send(self, key, range)
+    }
+
+    fn remove(&self, prefix: &str) -> Result<()> {
+        let (objects, folders) = self.list(prefix)?;
+        let names = objects
+            .iter()
+            .filter_map(|own| own.key.strip_prefix(prefix));
+        let names = names.filter_map(|rest| rest.strip_prefix('/').map(str::to_owned));
+        self.delete(prefix, &Vec::from_iter(names))?;
+        let mut deeper = folders.iter().filter(|own| own.len() > prefix.len());
+        deeper.try_for_each(|folder| self.remove(folder))
     }
 
     fn upload(&self, key: &str) -> Box<dyn bucket::Upload> {

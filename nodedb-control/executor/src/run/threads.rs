@@ -108,7 +108,7 @@ pub(super) fn claimant() -> Claimant {
 
 /// A guard for a query that is waiting. While the guard exists, the query does not count toward the limit on running
 /// queries.
-pub(super) struct Waiting {
+pub struct Waiting {
     _permit: Permit,
     _absence: Absence,
 }
@@ -135,6 +135,14 @@ pub(super) fn calling() -> Result<Option<Waiting>> {
             .with_detail(share::exceeded(CALLING_QUERIES_MAX))
     })?;
     Ok(Some(Waiting::begin(permit, &place)))
+}
+
+/// Marks this thread's query, if any, as paused until the guard is dropped. It then frees its slot among the running queries.
+/// Returns `None` if the role has its share of [`PAUSED_QUERIES_MAX`] already.
+pub fn pause() -> Option<Waiting> {
+    let (pool, place, _) = RUNNING.with_borrow(Clone::clone)?;
+    let permit = pool.paused.take(place.claimant, PAUSED_QUERIES_MAX)?;
+    Some(Waiting::begin(permit, &place))
 }
 
 /// Starts further threads for a query. They have its cancellation, its budgets and its memory meter.

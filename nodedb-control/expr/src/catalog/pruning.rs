@@ -14,7 +14,7 @@ pub struct Bounds {
 }
 
 /// A condition that holds for every row that a statement needs. Columns are given by their positions.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum Pruning {
     /// All of these hold. Without any, every row is needed.
     And(Vec<Pruning>),
@@ -78,6 +78,7 @@ fn order(a: &Value, b: &Value) -> Option<Ordering> {
         (Value::Float8(a), Value::Float8(b)) => a.partial_cmp(b),
         (Value::Numeric(a), Value::Numeric(b)) => a.partial_cmp(b),
         (Value::Text(a), Value::Text(b)) => a.partial_cmp(b),
+        (Value::Uuid(a), Value::Uuid(b)) => a.partial_cmp(b),
         (Value::Date(a), Value::Date(b)) => a.partial_cmp(b),
         (Value::Timestamp(a), Value::Timestamp(b))
         | (Value::TimestampTz(a), Value::TimestampTz(b)) => a.partial_cmp(b),
