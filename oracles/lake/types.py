@@ -13,6 +13,7 @@ import uuid
 
 import psycopg
 import pyarrow as pa
+from pyiceberg.conversions import from_bytes
 
 from buckets.trial import refusal
 
@@ -20,7 +21,7 @@ from . import readers
 
 TEXTS = ["", " a ", "NULL", 'é"\\,{}()\n😀', "z" * 63 + "é", "\U0010ffff" * 20]
 FLOATS = ["NaN", "Infinity", "-Infinity", "-0", "0", "0.1"]
-TIMESTAMPS = ["4714-11-24 00:00 BC", "1582-10-10", "1969-12-31 23:59:59.999999", "2025-03-30 02:30", "294246-12-31 23:59:59"]
+TIMESTAMPS = ["4714-11-24 00:00 BC", "1582-10-10", "1969-12-31 23:59:59.999999", "2025-03-30 02:30"]
 SHAPES = ["POINT EMPTY", "SRID=4326;POINT(-0.1 2)", "POINT ZM (1 2 3 4)", "LINESTRING M (0 0 1,1 1 2)", "GEOMETRYCOLLECTION(POINT(1 2))"]
 RANGES = {
     "int4": ["[-2147483648,2147483647)"],
@@ -52,7 +53,9 @@ VALUES = {
     "bytea": ["", "\\x00ff", "\\x" + "ff" * 100],
     "uuid": [str(uuid.UUID(int=n)) for n in (0, 2**127 - 1, 2**128 - 1)],
     "date": ["4714-11-24 BC", "1582-10-10", "1969-12-31", "2025-02-03", "5874897-12-31"],
-    **dict.fromkeys(["timestamp", "timestamptz", "timestamp(0)", "timestamptz(3)"], TIMESTAMPS),
+    **dict.fromkeys(["timestamp", "timestamp(0)"], [*TIMESTAMPS, "294246-12-31 23:59:59"]),
+    # Trino's type ends in the year 73326.
+    **dict.fromkeys(["timestamptz", "timestamptz(3)"], [*TIMESTAMPS, "73325-12-31 23:59:59"]),
     **dict.fromkeys(["time", "time(2)"], ["00:00", "24:00", "12:00:00.000001"]),
     **dict.fromkeys(["timetz", "timetz(0)"], ["00:00+15:59", "24:00-15:59", "01:02:03.5+05:45:01"]),
     **dict.fromkeys(
@@ -69,8 +72,8 @@ VALUES = {
     "geometry": SHAPES,
     "geography": SHAPES,
     "geometry(pointz,3857)": ["SRID=3857;POINT(1 2 3)"],
-    "box2d": ["BOX(0.1 0.30000000000000004,1e300 2)"],
-    "box3d": ["BOX3D(0.1 0.30000000000000004 -1,1e300 2 3)"],
+    "box2d": ["BOX(0.1 0.3,1e300 2)"],
+    "box3d": ["BOX3D(0.1 0.3 -1,1e300 2 3)"],
     "h3index": ["8928308280fffff"],
     "bit": ["0", "1"],
     "bit(9)": ["101010101"],
@@ -80,7 +83,7 @@ VALUES = {
     "macaddr": ["ff:00:2b:01:02:03"],
     "macaddr8": ["ff:00:2b:01:02:03:04:05"],
     "tsvector": ["", "a:1A,16383 'b ''c':2 é"],
-    "tsquery": ["", "a:*AB & !(b | c) <2> 'd e'", "a & (b & c)", "(a & b) & c", "!!a"],
+    "tsquery": ["", "a:*AB & !(b | c) <2> 'd e'", "(a & b) & c", "!!a"],
     "hstore": ["", 'a=>NULL, "NULL"=>"NULL", ""=>"\\""'],
     "ltree": ["", "a.B_1"],
     "lquery": ["*{1,2}.a@*|b.!c"],
@@ -116,6 +119,12 @@ VALUES = {
     "positive": ["1"],
     "nested": ["(,,)", '("","{NULL,""(1,)""}",-0)'],
     "pair": ["(1,)", '(,"")'],
+}
+# Values that their text forms do not identify, as in PostgreSQL and PostGIS. They must be refused wherever they occur.
+INEXACT = {
+    "box2d": ["BOX(0 0.30000000000000004,1 1)"],
+    "box3d": ["BOX3D(0 0 0.30000000000000004,1 1 1)"],
+    "tsquery": ["a & (b & c)"],
 }
 USER_TYPES = """
 CREATE TYPE mood AS ENUM ('', 'NULL', 'so, "so"'); CREATE DOMAIN positive AS int4 CHECK (VALUE > 0);
@@ -183,7 +192,8 @@ def cases_of(connection, name):
     literals = lambda texts: [f"{psycopg.sql.quote(text)}::{spelled}" for text in texts]
     native, lacking = next((found for pattern, found in NATIVE.items() if re.fullmatch(pattern, name)), (None, []))
     values, lacking = literals(VALUES[name]), literals(lacking)
-    alone = Case(spelled, values, lacking)
+    inexact = literals(INEXACT.get(name, []))
+    alone = Case(spelled, values, lacking + inexact)
     # Names can change, so the files have the numbers of objects. Those of text search never change.
     has_names = name.startswith("reg") and name not in ("regconfig", "regdictionary")
     if native:
@@ -203,11 +213,13 @@ def cases_of(connection, name):
         if native:
             yield Case(f"{spelled}[]", lists, others, native, alone.shown, True)
         else:
-            yield Case(f"{spelled}[]", lists + others, [], shown="e::oid[]::text" if has_names else Case.shown)
+            refused = [f"ARRAY[{value}]" for value in inexact]
+            yield Case(f"{spelled}[]", lists + others, refused, shown="e::oid[]::text" if has_names else Case.shown)
 
     row = "row_" + re.sub(r"\W", "_", name)
     if is_supported(connection, f"CREATE TYPE {row} AS (v {spelled})"):
-        yield Case(row, [f"ROW({value})::{row}" for value in [*values, *lacking, "NULL"]], [])
+        rows = lambda values: [f"ROW({value})::{row}" for value in values]
+        yield Case(row, rows([*values, *lacking, "NULL"]), rows(inexact))
 
 
 def exact_rows(connection, case):
@@ -321,7 +333,13 @@ def libraries(lake):
         table = catalog.load_table(f"nodedb.{case.table}")
         declared = re.sub(r"\(.*\)", "", str(table.schema().find_type("v")))
         assert declared == (f"list<{case.iceberg}>" if case.is_list else case.iceberg), declared
-        return from_arrow(table.scan().to_arrow(), case)
+        values = from_arrow(table.scan().to_arrow(), case)
+        [file] = [task.file for task in table.scan().plan_files()]
+        if 2 in file.lower_bounds:
+            lower, upper = (from_bytes(table.schema().find_type(2), own[2]) for own in (file.lower_bounds, file.upper_bounds))
+            assert all(lower <= value <= upper for value in values if value is not None), (lower, upper)
+            assert file.null_value_counts[2] == values.count(None)
+        return values
 
     by_duck = lambda case: from_arrow(pa.table(duck.sql(f"FROM ndb.nodedb.{case.table}")), case)
     return {"PyIceberg": by_pyiceberg, "DuckDB": by_duck}
