@@ -68,6 +68,8 @@ pub enum Frame {
     Waits(Vec<LockWait>),
     /// A report on the core, such as its state after recovery.
     Report(Box<CoreReport>),
+    /// The reply to `Op::NewestCommits`, in the order of its collections. 0 stands for no commit.
+    NewestCommits(Vec<CommitTs>),
     /// The sizes of what the core stores.
     Space(Box<SpaceReport>),
     /// What has kept a step of `VACUUM` from removing all erased values.

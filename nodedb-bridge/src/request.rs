@@ -132,6 +132,9 @@ pub enum Op {
     Schema(SchemaStep),
     /// Reads the rows that have changed between two snapshots. Replies with any number of `Batch` frames.
     Changed(ChangedRows),
+    /// Asks for the newest commit that has changed the rows of each collection since startup. The core first waits for the
+    /// commits that the statement's snapshot sees. Replies with `NewestCommits`.
+    NewestCommits(Arc<[CollectionId]>),
     /// Runs `CHECK COLLECTION` on this core's shards. Replies with `Batch` frames of findings, with the columns `shard
     /// int4, index text, problem text`. There are none if all is well.
     Check { collection: CollectionId },
@@ -169,6 +172,7 @@ impl Op {
             Op::Finish(_) => "finish",
             Op::Schema(_) => "schema step",
             Op::Changed(_) => "changed rows",
+            Op::NewestCommits(_) => "newest commits",
             Op::Check { .. } => "check",
             Op::Space => "space",
             Op::Vacuum(_) => "vacuum",
@@ -222,6 +226,7 @@ impl Op {
             | Op::Finish(_)
             | Op::Schema(_)
             | Op::Changed(_)
+            | Op::NewestCommits(_)
             | Op::Space
             | Op::Vacuum(_)
             | Op::Report

@@ -37,6 +37,21 @@ pub fn has_few_ids() -> bool {
     is_planted("few_ids")
 }
 
+/// Whether the test fault `delete_before_keep` is active. Cold rows are then deleted without the wait for `keep`.
+pub fn ignores_keep() -> bool {
+    is_planted("delete_before_keep")
+}
+
+/// Whether the test fault `stale_copy` is active. `REFRESH ICEBERG` then reuses the copies of changed partitions.
+pub fn reuses_stale_copies() -> bool {
+    is_planted("stale_copy")
+}
+
+/// Whether the test fault `wrong_upper_bound` is active. The upper bounds of the files of a file set are then too low.
+pub fn writes_wrong_bounds() -> bool {
+    is_planted("wrong_upper_bound")
+}
+
 /// Returns a fake processor count if the test fault `eight_processors` is active.
 pub fn processors() -> Option<u16> {
     is_planted("eight_processors").then_some(8)

@@ -32,6 +32,7 @@ mod guides;
 mod help;
 mod hostile;
 mod http;
+mod iceberg;
 mod ids;
 mod import;
 mod import_new;

@@ -28,9 +28,10 @@ use nodedb_types::limits::{SCHEMA_CHANGE_ATTEMPTS_MAX, SCHEMA_STEP_FACTOR};
 use nodedb_types::{CollectionId, DatabaseId, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::change::DdlContext;
+use super::lake::iceberg;
 use super::remote_files::RemoteFiles;
 use super::stop::Stop;
-use super::{locks, object};
+use super::{locks, object, stream_history};
 
 /// A part of the catalog that has a lock of its own.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +55,9 @@ impl Definition {
             | Change::Redefine(_)
             | Change::MakeHidden(_)
             | Change::DropHidden(_)
+            | Change::Stream(_)
+            | Change::StartEvents(_)
+            | Change::StopEvents(_)
             | Change::MakeHiddenIndex(_) => return None,
             Change::ChangeCollection(table) => Definition::Table(table.id),
             Change::DropCollection(id) => Definition::Table(*id),
@@ -63,7 +67,6 @@ impl Definition {
             Change::DropIndex(id) => {
                 Definition::Table(start.all_indexes().find(|own| own.id == *id)?.collection)
             }
-            Change::Stream(event) => Definition::Table(event.stream.collection),
             Change::PutFeed { feed: stream, .. }
             | Change::DropFeed(stream)
             | Change::ChangeStream(stream) => Definition::Table(stream.collection),
@@ -313,6 +316,8 @@ fn finish<'a>(
         Box::pin(object::literals::follow(ddl, before, stop)).await?;
         Box::pin(object::indirect::after_statement(ddl, before, stop)).await?;
         Box::pin(object::user_type::check_cascaded(ddl, before, stop)).await?;
+        Box::pin(iceberg::option::check_statement(ddl, before, stop)).await?;
+        Box::pin(stream_history::record_leaves(ddl)).await?;
         Box::pin(ddl.lock_changed(stop)).await?;
         Box::pin(object::hold_used(ddl, before, stop)).await
     })

@@ -29,6 +29,7 @@ pub fn unexpected(frame: &Frame) -> Failure {
         Frame::Statistics(_) => "statistics",
         Frame::Vote { .. } => "a vote",
         Frame::Committed(_) => "a commit",
+        Frame::NewestCommits(_) => "the newest commits",
         Frame::Locked(_) => "locked rows",
         Frame::Waits(_) => "waits for locks",
         Frame::Report(_) | Frame::Space(_) | Frame::Retained(_) => "a report",

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::{offload, runtime};
 use nodedb_ddl::change::{self, DdlContext, Outcome};
+use nodedb_ddl::lake::iceberg;
 use nodedb_ddl::object::extension::member;
 use nodedb_ddl::object::extension::script::{self, Script, Step};
 use nodedb_ddl::stop::{self, Stop};
@@ -36,7 +37,7 @@ use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
 use super::routine::calling;
-use super::{Session, temporary};
+use super::{Session, temporary, utility};
 
 /// A dump may be loaded on a machine that is this many times slower.
 const LOADING_TIME_FACTOR: u64 = 10;
@@ -108,6 +109,8 @@ impl Session {
         let by = By::new(context.clone(), self.activity());
         let undo_point = command.cursor();
         let is_loading = self.is_loading();
+        let checks_bodies = self.settings.get("check_function_bodies");
+        (self.activity()).set_loading(checks_bodies.is_ok_and(|value| value == "off"));
         let once = async move |ddl: &DdlContext, stop: &mut Stop| {
             let before = ddl.command.transaction.catalog();
             let done = match task(ddl.clone(), stop.clone()).await? {
@@ -546,4 +549,20 @@ impl Session {
         }
         Ok(Execution::done(Tag::Plain("LOCK TABLE")))
     }
+}
+
+/// Runs `REFRESH ICEBERG`, and returns the tag of the new snapshots.
+pub(super) async fn refresh_iceberg(session: &Session, deadline: &Deadline) -> Result<Execution> {
+    const TAG: &str = "REFRESH ICEBERG";
+    session.check_alone(TAG)?;
+    let number = Rc::new(Cell::new(0));
+    let published = number.clone();
+    let task = move |ddl, mut stop| async move {
+        published.set(iceberg::refresh::run(&ddl, &mut stop).await?);
+        Ok(Outcome::Done)
+    };
+    session.change_schema(TAG, deadline, boxed(task)).await?;
+    let (columns, tag) = (utility::tag_columns(), iceberg::state::tag(number.get()));
+    let batches = utility::rows(&columns, vec![vec![Value::Text(tag)]])?;
+    Ok(Execution::ready(columns, Tag::Plain(TAG), batches))
 }

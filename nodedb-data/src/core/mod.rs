@@ -624,6 +624,7 @@ async fn answer(
                 .await
         }
         Op::Changed(read) => Box::pin(state.changed_rows(statement, &read, reply)).await,
+        Op::NewestCommits(of) => state.newest_commits(statement, &of, reply).await,
         Op::Check { collection } => state.check(statement, collection, reply).await,
         Op::Space => state.report_space(reply).await,
         Op::Vacuum(step) => Box::pin(vacuum::run(state, &step, reply)).await,

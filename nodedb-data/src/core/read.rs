@@ -333,6 +333,24 @@ impl State {
         output.send(self, statement, reply).await
     }
 
+    /// Handles `Op::NewestCommits`.
+    pub async fn newest_commits(
+        &self,
+        statement: &Statement,
+        collections: &[CollectionId],
+        reply: &Reply,
+    ) -> Result<()> {
+        let mut newest = Vec::with_capacity(collections.len());
+        for collection in collections {
+            let tables = self.tables(*collection, None)?;
+            self.wait_applied(&tables, statement, reply).await?;
+            let of_shards = tables.iter().map(|table| table.newest_commit());
+            newest.push(of_shards.max().unwrap_or_default());
+            self.spend(tables.len() as u32 * KEY_UNITS).await;
+        }
+        reply.send(Frame::NewestCommits(newest)).await
+    }
+
     /// Handles `Op::RankStatistics`: replies with the full-text statistics of this core's shards, which are needed to rank
     /// rows by text relevance.
     pub async fn rank_statistics(

@@ -112,6 +112,11 @@ impl Changes {
         rows.map(Surrogate::get).collect()
     }
 
+    /// The newest commit that has been recorded, even if it was forgotten since.
+    pub fn newest(&self) -> CommitTs {
+        self.newest
+    }
+
     /// The number of entries in the table's list of recent row changes. `trim` reduces it.
     pub fn remembered(&self) -> usize {
         self.log.len()

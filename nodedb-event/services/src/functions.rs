@@ -137,6 +137,7 @@ async fn list(
         EventFunction::Topics => listing.topics().await,
         EventFunction::TopicPartitions => listing.partitions().await,
         EventFunction::ConsumerGroups => listing.groups().await,
+        EventFunction::IcebergTables => listing.iceberg_tables().await,
         EventFunction::Schedules => listing.schedules().await,
         EventFunction::ScheduleRuns => listing.runs().await,
         EventFunction::Models => models::models(&listing.catalog, &listing.who, false),

@@ -10,6 +10,7 @@ use nodedb_bridge::cron::Schedule;
 use nodedb_bridge::cron::timing::Timing;
 use nodedb_bridge::request::Statement;
 use nodedb_control::session::utility::text;
+use nodedb_ddl::lake::iceberg;
 use nodedb_sql::print;
 use nodedb_sql::statement::schedule::Recurrence;
 use nodedb_transaction::catalog::Snapshot;
@@ -126,6 +127,26 @@ impl Listing<'_> {
             }
         }
         Ok(rows)
+    }
+
+    /// The rows of `ndb_iceberg_tables`. A role sees the tables that the REST catalog would show it.
+    pub async fn iceberg_tables(&self) -> Result<Rows> {
+        let current = iceberg::state::current(self.worker).await?;
+        let tables = iceberg::option::readable(&self.catalog, &self.who);
+        let rows = tables.into_iter().map(|(name, table)| {
+            let own = current.get(&table.first_id());
+            vec![
+                text(table.name.schema()),
+                text(&*table.name),
+                text(name),
+                own.map(|own| iceberg::state::tag(own.number)).into(),
+                moment(own.map(|own| own.time_us)),
+                own.map(|own| own.rows as i64).into(),
+                own.map(|own| own.bytes as i64).into(),
+                own.map(|own| own.location.clone()).into(),
+            ]
+        });
+        Ok(rows.collect())
     }
 
     pub async fn groups(&self) -> Result<Rows> {

@@ -30,6 +30,7 @@ use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result, S
 use super::rewrite::{self, Rows};
 use super::{create, incremental, property};
 use crate::change::{self, DdlContext, Outcome, duplicate, exists};
+use crate::lake::iceberg::option as iceberg;
 use crate::stop::Stop;
 
 /// Names in the private catalogs of a refresh. No name of a user has a NUL.
@@ -110,7 +111,9 @@ fn collection_of(
         ..ResultColumn::new(name.clone(), *of, view.declared(at))
     });
     let table = CreateTable::new(statement.name.clone());
-    let table = create::collection_as(table, &columns.collect::<Vec<_>>(), &ddl.catalog())?;
+    let mut table = create::collection_as(table, &columns.collect::<Vec<_>>(), &ddl.catalog())?;
+    let published = (statement.options.iter()).rfind(|(name, _)| name == iceberg::OPTION);
+    table.properties.iceberg = iceberg::parse(published.map(|(_, value)| &**value))?;
     Ok(Collection {
         access: ddl.access_of_new(ObjectKind::Table, table.name.schema()),
         materialized: Some(Arc::new(Materialized {
@@ -371,9 +374,11 @@ pub(crate) fn not_materialized(name: &RelationName) -> Failure {
 }
 
 /// Fails if the collection is a materialized view and `ALTER` does not allow the operation on it. It allows moving or renaming the
-/// view, renaming its columns, and storage parameters and `CLUSTER ON` unless the view is incremental.
+/// view, renaming its columns, the option `iceberg`, and storage parameters and `CLUSTER ON` unless the view is incremental.
 pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<()> {
-    let is_storage = |name: &str| property::is_of_tables(name) && of.consumer().is_none();
+    let is_allowed = |name: &str| {
+        name == iceberg::OPTION || property::is_of_tables(name) && of.consumer().is_none()
+    };
     match operation {
         _ if of.materialized.is_none() => Ok(()),
         Operation::Rename(_)
@@ -385,8 +390,8 @@ pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<
             ..
         } => Ok(()),
         Operation::ClusterOn(_) if of.consumer().is_none() => Ok(()),
-        Operation::SetOptions(all) if all.iter().all(|(name, _)| is_storage(name)) => Ok(()),
-        Operation::ResetOptions(all) if all.iter().all(|name| is_storage(name)) => Ok(()),
+        Operation::SetOptions(all) if all.iter().all(|(name, _)| is_allowed(name)) => Ok(()),
+        Operation::ResetOptions(all) if all.iter().all(|name| is_allowed(name)) => Ok(()),
         Operation::SetOptions(_) | Operation::ResetOptions(_) => {
             Err(Failure::unsupported("an option of a materialized view"))
         }

@@ -33,6 +33,7 @@ pub enum EventFunction {
     Budgets,
     BudgetUse,
     TemporaryFiles,
+    IcebergTables,
 }
 
 /// Above the ids of the other internal routines, and below those of users' objects.
@@ -42,7 +43,7 @@ const EVENT: &str = "commit_ts int8, op text, key jsonb, before jsonb, after jso
 
 /// The name, the inputs, how many of them are required, and the columns of the result. The others default to NULL.
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 21] = [
+const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 22] = [
     ("ndb_stream", EventFunction::Stream, "stream text, since int8", 1, EVENT),
     ("ndb_stream_json", EventFunction::StreamJson, "stream text, since int8", 1, "commit_ts int8, key jsonb, event jsonb"),
     ("ndb_consume_stream", EventFunction::ConsumeStream, "stream text, group_name text, max_rows int8, wait interval", 2, EVENT),
@@ -83,6 +84,9 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 21] = [
         "role_name text, subject text, is_total bool, sessions int8, concurrent_statements int8, live_queries int8, \
          memory int8, requests int8, refusals int8, measured_memory int8"),
     ("pg_ls_tmpdir", EventFunction::TemporaryFiles, "tablespace oid", 0, "name text, size int8, modification timestamptz"),
+    ("ndb_iceberg_tables", EventFunction::IcebergTables, "", 0,
+        "schema_name text, table_name text, iceberg_name text, tag text, refreshed_at timestamptz, row_count int8, \
+         bytes int8, metadata_location text"),
 ];
 
 pub(super) fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {

@@ -20,6 +20,7 @@ mod events;
 mod forwarded;
 mod gzip;
 mod header_list;
+mod iceberg;
 mod influx;
 mod job;
 mod listener;
@@ -144,6 +145,7 @@ pub fn serve(
                 check_host,
             ))
             .layer(axum::middleware::from_fn(influx::as_influx))
+            .layer(axum::middleware::from_fn(iceberg::as_iceberg))
             .layer(axum::middleware::from_fn_with_state(
                 origins,
                 origins::share,

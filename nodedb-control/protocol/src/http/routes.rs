@@ -12,8 +12,8 @@ use nodedb_transaction::node::principal::Principal;
 use nodedb_types::{Failure, SqlState};
 
 use super::{
-    Server, cancel, console, events, failed, influx, live, mcp, problem, sessions, sync, topics,
-    trace, transactions, upload, value,
+    Server, cancel, console, events, failed, iceberg, influx, live, mcp, problem, sessions, sync,
+    topics, trace, transactions, upload, value,
 };
 
 const DOCUMENT: &str = include_str!("openapi.json");
@@ -73,6 +73,12 @@ fn all() -> Vec<Route> {
         route(POST, "/write", influx::write),
         route(POST, "/api/v2/write", influx::write),
         route(GET, "/ping", influx::ping),
+        route(GET, "/iceberg/v1/config", iceberg::config),
+        route(GET, "/iceberg/v1/namespaces", iceberg::namespaces),
+        route(GET, iceberg::NAMESPACE, iceberg::namespace),
+        route(GET, iceberg::TABLES, iceberg::tables),
+        route(GET, iceberg::TABLE, iceberg::table),
+        route(GET, iceberg::VIEWS, iceberg::views),
         route(GET, "/healthz", super::healthz),
         route(GET, "/readyz", super::readyz),
         route(GET, "/metrics", super::metrics),

@@ -1,0 +1,209 @@
+//! Finds a file set for each leaf of the published tables: a cold leaf's own, a copy that is still right, or a new copy.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::object::Object;
+use nodedb_transaction::catalog::system::ICEBERG;
+use nodedb_transaction::node::job::Job;
+use nodedb_transaction::persist::changed::newest_commits;
+use nodedb_transaction::transaction::{CommitCounter, StatementContext, Transaction};
+use nodedb_types::file_set::{Cold, Field, FileSet, Tablespace};
+use nodedb_types::row::RowView;
+use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Result, SqlState};
+
+use super::state::{self, Copied};
+use crate::change::DdlContext;
+use crate::lake::export::{self, Moment};
+use crate::lake::ledger::{self, Purpose};
+use crate::stop::Stop;
+
+/// The file sets of leaves, by their ids.
+pub(super) type Sets = BTreeMap<CollectionId, FileSet>;
+
+/// What one attempt of a refresh needs in order to copy leaves.
+pub(super) struct Copier<'r> {
+    ddl: &'r DdlContext,
+    moment: &'r Moment,
+    tablespace: &'r Tablespace,
+    /// The copies of earlier refreshes and attempts.
+    earlier: BTreeMap<CollectionId, Copied>,
+    /// A hash of the definitions of all user-defined types. Renaming an enum's label changes files without a commit.
+    user_types: u64,
+}
+
+impl<'r> Copier<'r> {
+    pub async fn new(
+        ddl: &'r DdlContext,
+        moment: &'r Moment,
+        tablespace: &'r Tablespace,
+    ) -> Result<Copier<'r>> {
+        let mut hasher = DefaultHasher::new();
+        for own in moment.catalog.all_types() {
+            let row = Object::Type(own.clone()).row(ddl.database())?;
+            format!("{row:?}").hash(&mut hasher);
+        }
+        Ok(Copier {
+            ddl,
+            moment,
+            tablespace,
+            earlier: state::copies(ddl.worker()).await?,
+            user_types: hasher.finish(),
+        })
+    }
+
+    /// Returns a file set for each leaf, with its rows at the moment. The transaction holds them all (H6). Fails with 40001
+    /// if a leaf has been dropped, moved or altered since.
+    pub async fn sets_of(
+        &self,
+        leaves: &[&Arc<Collection>],
+        job: &Job,
+        stop: &mut Stop,
+    ) -> Result<Sets> {
+        let local = leaves.iter().filter(|leaf| !leaf.is_cold());
+        let ids = Vec::from_iter(local.map(|leaf| leaf.id));
+        let newest = newest_commits(self.ddl.worker(), &ids, self.moment.snapshot.snapshot());
+        let newest = BTreeMap::from_iter(ids.iter().zip(stop.unless(newest).await??));
+        let (mut sets, mut changed) = (Sets::new(), Vec::new());
+        for leaf in leaves {
+            stop.step().await?;
+            // The rows of a cold leaf never change.
+            let newest = newest.get(&leaf.id).copied().unwrap_or_default();
+            match self.existing(leaf, newest).await? {
+                Some(set) => drop(sets.insert(leaf.id, set)),
+                None => changed.push((newest, *leaf)),
+            }
+        }
+        // The cores keep old row versions only for a while, so the leaves that are being written go first.
+        changed.sort_by_key(|(newest, _)| Reverse(*newest));
+        for (done, (_, leaf)) in changed.iter().enumerate() {
+            job.report(0, done as u64, changed.len() as u64);
+            sets.insert(leaf.id, self.copy(leaf, stop).await?);
+        }
+        job.report(0, changed.len() as u64, changed.len() as u64);
+        Ok(sets)
+    }
+
+    /// Returns and holds a set that has the leaf's rows, if there is one. `newest` is the leaf's newest commit.
+    async fn existing(&self, leaf: &Collection, newest: CommitTs) -> Result<Option<FileSet>> {
+        if changes_without_commits(leaf) {
+            return Ok(None);
+        }
+        let catalog = &self.moment.catalog;
+        if let Some(cold) = &leaf.properties.cold
+            && has_columns(catalog, leaf, cold)?
+        {
+            self.hold(&cold.set).await?;
+            return Ok(Some(cold.set.clone()));
+        }
+        let Some(copy) = self.earlier.get(&leaf.id) else {
+            return Ok(None);
+        };
+        let setup = self.ddl.worker().node.ledger.setup()?;
+        // The database from which this one was restored may delete its own copies at any time.
+        let own = format!("{}/{:016x}/", self.tablespace.location, setup.writer);
+        let mut types = copy.files.positions.iter().zip(&copy.types);
+        let is_right = copy.files.set.location.starts_with(&own)
+            && (newest <= copy.snapshot || setup.reuses_stale_copies)
+            && types.all(|(at, of)| leaf.columns[*at].is_hidden || self.type_at(leaf, *at) == *of)
+            && has_columns(catalog, leaf, &copy.files)?;
+        let is_held = is_right && ledger::hold(self.ddl, &copy.files.set.location).await?;
+        Ok(is_held.then(|| copy.files.set.clone()))
+    }
+
+    async fn hold(&self, set: &FileSet) -> Result<()> {
+        if ledger::hold(self.ddl, &set.location).await? {
+            return Ok(());
+        }
+        let message = "could not serialize access due to a concurrent schema change";
+        Err(Failure::new(SqlState::SerializationFailure, message))
+    }
+
+    /// A hash of the type of the leaf's column at position `at`.
+    fn type_at(&self, leaf: &Collection, at: usize) -> u64 {
+        let (of, mut hasher) = (leaf.columns[at].data_type, DefaultHasher::new());
+        let user_type = of.user_oid();
+        (of.spelling(), user_type.map(|_| self.user_types)).hash(&mut hasher);
+        hasher.finish()
+    }
+
+    /// Copies a leaf in a transaction of its own, so that the copy stays if the refresh fails.
+    async fn copy(&self, leaf: &Arc<Collection>, stop: &mut Stop) -> Result<FileSet> {
+        // The client must not be told that its statement has committed.
+        let context = &StatementContext {
+            commits: CommitCounter::default(),
+            ..self.ddl.context.clone()
+        };
+        let transaction = Transaction::new(&context.worker, Isolation::ReadCommitted);
+        let own = DdlContext {
+            command: transaction.command(context.lock_timeouts),
+            ..self.ddl.clone()
+        };
+        match Box::pin(self.write(&own, leaf, stop)).await {
+            Ok(set) => transaction.commit(context).await.map(|()| set),
+            Err(failure) => {
+                transaction.roll_back().await;
+                Err(failure)
+            }
+        }
+    }
+
+    /// Writes the files of a copy, and its row in the transaction of `own`.
+    async fn write(
+        &self,
+        own: &DdlContext,
+        leaf: &Arc<Collection>,
+        stop: &mut Stop,
+    ) -> Result<FileSet> {
+        let location = ledger::begin(own, self.tablespace, Purpose::Copy, leaf).await?;
+        let set = export::write_at(own, Some(self.moment), leaf, &location, stop).await?;
+        ledger::commit_cold(own, &set).await?;
+        self.hold(&set).await?;
+        let fields = export::fields_of(&self.moment.catalog, leaf);
+        let positions = Vec::from_iter(fields.iter().map(|(at, _)| *at));
+        let copy = Copied {
+            collection: leaf.id,
+            snapshot: self.moment.snapshot.snapshot(),
+            types: positions.iter().map(|at| self.type_at(leaf, *at)).collect(),
+            files: Cold { set, positions },
+        };
+        if let Some(old) = self.earlier.get(&leaf.id) {
+            own.write(ICEBERG, vec![old.deletion(own.worker())?])
+                .await?;
+        }
+        own.write(ICEBERG, vec![copy.insertion(own.worker())?])
+            .await?;
+        Ok(copy.files.set)
+    }
+}
+
+/// Whether the same stored rows can read differently later: they expire, or show the names of objects.
+fn changes_without_commits(leaf: &Collection) -> bool {
+    leaf.expiry().is_some() || leaf.has_object_names()
+}
+
+/// Whether a reader that finds columns by their field ids gets the leaf's values from `files`. It reads NULL for an id that
+/// the files lack, because format version 2 has no defaults.
+fn has_columns(catalog: &Snapshot, leaf: &Collection, files: &Cold) -> Result<bool> {
+    let stored = files.set.fields.iter().zip(&files.positions);
+    let by_id = BTreeMap::from_iter(stored.map(|(id, at)| (*id, *at)));
+    let added = leaf.added.as_deref().map(RowView::new).transpose()?;
+    let has_default = |at: usize| match &added {
+        Some(added) if at < added.columns() => added.column_bytes(at).map(|own| own.is_some()),
+        _ => Ok(false),
+    };
+    for (at, Field { id, .. }) in export::fields_of(catalog, leaf) {
+        let is_right = match by_id.get(&id) {
+            Some(stored) => *stored == at,
+            None => !files.positions.contains(&at) && !has_default(at)?,
+        };
+        if !is_right {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,257 @@
+//! `REFRESH ICEBERG`: publishes all tables of a database that have the option `iceberg`, as of one moment (H3).
+//!
+//! 1. It takes the database's refresh lock. It locks no table, so writers and schema changes go on.
+//! 2. It takes an MVCC snapshot, and the catalog of that moment.
+//! 3. It finds or writes a file set for each leaf ([`super::copies`]). If a leaf is dropped, moved or altered before it has
+//!    been read, it goes back to step 2. The copies that it has finished stay.
+//! 4. It writes each table's metadata. Its commit publishes them together.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nodedb_expr::catalog::file_sets::IcebergSnapshot;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::stream_history::ANY_STREAM;
+use nodedb_transaction::catalog::system::ICEBERG;
+use nodedb_transaction::execute::compute::offload;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::job::Job;
+use nodedb_transaction::random::random;
+use nodedb_types::file_set::{Field, Tablespace};
+use nodedb_types::limits::STATEMENT_RETRIES_MAX;
+use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
+
+use super::copies::{Copier, Sets};
+use super::option;
+use super::state::{self, Current, Retained};
+use crate::change::DdlContext;
+use crate::lake::export::{self, Moment};
+use crate::lake::ledger::{self, Purpose};
+use crate::lake::tablespace;
+use crate::locks;
+use crate::stop::Stop;
+
+/// The pause after the first attempt that a schema change has disturbed, in nanoseconds. It doubles with each attempt.
+const PAUSE_NS: u64 = 2_000_000;
+
+/// Runs `REFRESH ICEBERG` in a transaction of its own, and returns the number of the refresh.
+pub async fn run(ddl: &DdlContext, stop: &mut Stop) -> Result<u64> {
+    // Before the lock, so that a role without the rights cannot block others.
+    let catalog = ddl.catalog();
+    let name = option::writable(&catalog, &ddl.who())?.name.clone();
+    check_tables(ddl, &catalog)?;
+    let lock = locks::routine_name(&RelationName::new("iceberg refresh", ""));
+    ddl.take(lock, stop).await?;
+    let tablespace = tablespace::lock_to_write(ddl, &name, stop).await?;
+    let (node, name) = (&ddl.worker().node, catalog.database().name.to_string());
+    let owner = (ddl.context.info.role, ddl.database());
+    let job = (node.jobs).start("refresh iceberg", name, node.clock.now(), owner, 1);
+    let number = Box::pin(refresh(ddl, &tablespace, &job, stop)).await;
+    job.finish(number.as_ref().map(|_| ()));
+    number
+}
+
+/// A refresh reads every published table whole, and its errors can show values. So its role must be one that could publish
+/// each of them now, even if another role has set the option (H7).
+fn check_tables(ddl: &DdlContext, catalog: &Snapshot) -> Result<()> {
+    let who = ddl.who();
+    for table in option::published(catalog) {
+        option::may_publish(table, &who)?;
+        if table.materialized.iter().any(|view| !view.is_populated) {
+            let name = &table.name;
+            let message = format!("materialized view \"{name}\" has not been populated");
+            return Err(
+                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                    .with_hint("Use the REFRESH MATERIALIZED VIEW command."),
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn refresh(
+    ddl: &DdlContext,
+    tablespace: &Tablespace,
+    job: &Job,
+    stop: &mut Stop,
+) -> Result<u64> {
+    let (worker, mut attempts) = (ddl.worker(), 0);
+    let is_transient = |code| {
+        matches!(
+            code,
+            SqlState::SerializationFailure | SqlState::SnapshotTooOld
+        )
+    };
+    let gathered = loop {
+        match Box::pin(gather(ddl, tablespace, job, stop)).await {
+            Err(failure) if is_transient(failure.code()) && attempts < STATEMENT_RETRIES_MAX => {}
+            gathered => break gathered?,
+        }
+        let until_ns = worker.runtime.now_ns() + (PAUSE_NS << attempts);
+        stop.unless(worker.runtime.sleep_until(until_ns)).await?;
+        attempts += 1;
+    };
+    let (number, counted) = state::next_number(worker).await?;
+    let mut current = state::current(worker).await?;
+    for table in option::published(&gathered.catalog) {
+        let previous = current.remove(&table.first_id());
+        let published = gathered.publish(ddl, tablespace, table, number, previous);
+        stop.unless(Box::pin(published)).await??;
+    }
+    ddl.write(ICEBERG, vec![counted]).await?;
+    Ok(number)
+}
+
+/// The published tables and the partitions below them.
+fn definitions(catalog: &Snapshot) -> impl Iterator<Item = &Arc<Collection>> {
+    let tables = option::published(catalog);
+    tables.flat_map(|table| std::iter::once(table).chain(catalog.descendants(table)))
+}
+
+/// Takes an MVCC snapshot, and a catalog in which the published tables are as they were at that snapshot.
+///
+/// A catalog is published a moment after its commit. So the one from before the snapshot may be too old, and the one from
+/// after the wait too new. If they agree, both are right.
+async fn take_moment(worker: &Worker, stop: &mut Stop) -> Result<Moment> {
+    loop {
+        let (catalog, snapshot) = (worker.catalog.load(), worker.slot.acquire());
+        let commits = &worker.node.stream_commits;
+        let published = commits.published(ANY_STREAM, snapshot.snapshot());
+        stop.unless(published).await?;
+        let after = worker.catalog.load();
+        let [old, new] = [&catalog, &after].map(|own| {
+            let tables = Vec::from_iter(definitions(own).map(Arc::as_ptr));
+            (tables, Vec::from_iter(own.all_types().map(Arc::as_ptr)))
+        });
+        if old == new {
+            return Ok(Moment { catalog, snapshot });
+        }
+    }
+}
+
+/// The rows of all published tables at one moment.
+struct Gathered {
+    catalog: Arc<Snapshot>,
+    time_us: i64,
+    sets: Sets,
+}
+
+/// Steps 2 and 3.
+async fn gather(
+    ddl: &DdlContext,
+    tablespace: &Tablespace,
+    job: &Job,
+    stop: &mut Stop,
+) -> Result<Gathered> {
+    let moment = take_moment(ddl.worker(), stop).await?;
+    let (catalog, time_us) = (&moment.catalog, ddl.worker().node.clock.time().unix_us());
+    check_tables(ddl, catalog)?;
+    // A partition can be published both by itself and through its parent.
+    let leaves = definitions(catalog).filter(|own| !own.is_partitioned());
+    let leaves = BTreeMap::from_iter(leaves.map(|leaf| (leaf.id, leaf)));
+    let leaves = Vec::from_iter(leaves.into_values());
+    let copier = Copier::new(ddl, &moment, tablespace).await?;
+    Ok(Gathered {
+        catalog: catalog.clone(),
+        time_us,
+        sets: copier.sets_of(&leaves, job, stop).await?,
+    })
+}
+
+impl Gathered {
+    /// Writes the metadata of one table's new snapshot, and its rows in the transaction.
+    async fn publish(
+        &self,
+        ddl: &DdlContext,
+        tablespace: &Tablespace,
+        table: &Arc<Collection>,
+        number: u64,
+        previous: Option<Current>,
+    ) -> Result<()> {
+        let (worker, id) = (ddl.worker(), table.first_id());
+        let fields = export::fields_of(&self.catalog, table).into_iter();
+        let fields = Vec::from_iter(fields.map(|(_, field)| field));
+        let types = Vec::from_iter(fields.iter().map(stored_type));
+        let origin = (
+            worker.node.ledger.setup()?.writer,
+            tablespace.location.clone(),
+        );
+        // A restored copy is another table, and cannot rely on the files of the original.
+        let own = previous.as_ref().filter(|old| old.origin == origin);
+        // Iceberg does not allow a field to change its type, so the list of snapshots then begins again.
+        let listed_from = own.filter(|old| are_compatible(&old.types, &types));
+        let listed_from = listed_from.map_or(number, |old| old.oldest);
+        let mut earlier = state::retained(worker, id).await?;
+        earlier.retain(|old| old.number >= listed_from);
+        let oldest = earlier.first().map_or(number, |old| old.number);
+        // Readers refuse snapshots whose times descend.
+        let time_us = own.map_or(self.time_us, |old| old.time_us.max(self.time_us));
+        let leaves = option::leaves(&self.catalog, table).into_iter();
+        let sets = Vec::from_iter(leaves.map(|leaf| self.sets[&leaf.id].clone()));
+        let folder = ledger::begin(ddl, tablespace, Purpose::Metadata, table).await?;
+        let mut locations = Vec::from_iter(sets.iter().map(|set| set.location.clone()));
+        locations.push(folder.clone());
+        let mut current = Current {
+            number,
+            time_us,
+            location: String::new(),
+            rows: sets.iter().map(|set| set.rows).sum(),
+            bytes: sets.iter().map(|set| set.bytes).sum(),
+            uuid: own.map_or_else(new_uuid, |old| Ok(old.uuid))?,
+            oldest,
+            origin,
+            types,
+        };
+        let snapshot = IcebergSnapshot {
+            table_uuid: current.uuid,
+            number,
+            time_ms: time_us / 1000,
+            fields,
+            sets,
+            earlier: earlier.into_iter().map(|old| old.entry).collect(),
+        };
+        let files = worker.node.file_sets()?;
+        let write = move || files.write_snapshot(&folder, &snapshot);
+        let metadata = offload(worker, &ddl.context.deadline, write).await?;
+        current.location = metadata.location;
+        let retained = Retained {
+            number,
+            time_us,
+            entry: metadata.entry,
+            locations,
+        };
+        let writes = [
+            retained.insertion(worker, id),
+            current.insertion(worker, id, metadata.text),
+        ];
+        for write in writes
+            .into_iter()
+            .chain(previous.map(|old| old.deletion(worker, id)))
+        {
+            ddl.write(ICEBERG, vec![write?]).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns a random UUID of version 4.
+fn new_uuid() -> Result<u128> {
+    let random = u128::from_le_bytes(random()?);
+    Ok(random & !(0xf << 76 | 0x3 << 62) | 0x4 << 76 | 0x2 << 62)
+}
+
+/// A field's id and the spelling of its type, without the modifiers that Iceberg's type does not depend on.
+fn stored_type(field: &Field) -> (u32, String) {
+    let plain = match field.data_type.unrounded() {
+        DataType::Text(_) | DataType::Char(_) => DataType::Text(None),
+        other => other,
+    };
+    (field.id, plain.spelling())
+}
+
+/// Whether the fields that two snapshots share have the same types.
+fn are_compatible(old: &[(u32, String)], new: &[(u32, String)]) -> bool {
+    let old = BTreeMap::from_iter(old.iter().map(|(id, of)| (id, of)));
+    let is_same = |(id, of): &(u32, String)| old.get(id).is_none_or(|old| *old == of);
+    new.iter().all(is_same)
+}
