@@ -20,6 +20,8 @@ const NOT_TRANSACTIONAL: &[&str] = &[
     "WAIT FOR",
     "VACUUM",
     "BACKUP",
+    "REFRESH ICEBERG",
+    "MAINTAIN PARTITIONS",
     "RESUME JOBS",
     "REMOVE AUDIT",
     "ROTATE CLUSTER",

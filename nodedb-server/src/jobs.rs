@@ -13,9 +13,10 @@ use nodedb_protocol::http::ReplyCleanup;
 use nodedb_redis::collect::{ItemCleanup, RespTables};
 use nodedb_services::analyze::AutoAnalyze;
 use nodedb_services::group::progress::GroupProgress;
-use nodedb_services::retention::Retention;
 use nodedb_services::retention::expiry::Expiry;
 use nodedb_services::retention::history::HistoryRetention;
+use nodedb_services::retention::partitions::PartitionAging;
+use nodedb_services::retention::{Retention, Sweep};
 use nodedb_services::schedule::ScheduleJob;
 use nodedb_services::supervisor::job::Consumers;
 use nodedb_services::sync::cleanup::SyncCleanup;
@@ -66,6 +67,11 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "retention",
             Cadence::pausing(SECOND),
             HeldAfterRestore::new(InEachDatabase::new(Retention::default)),
+        ),
+        (
+            "partitions",
+            Cadence::pausing(SECOND),
+            HeldAfterRestore::new(InEachDatabase::new(PartitionAging::default)),
         ),
         (
             "history_retention",
@@ -124,6 +130,11 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "census",
             Cadence::pausing(SECOND).throttled(20),
             Box::new(Census::default()),
+        ),
+        (
+            "file_sets",
+            Cadence::pausing(SECOND).throttled(10),
+            HeldAfterRestore::new(Box::new(Sweep)),
         ),
         (
             "load",

@@ -97,6 +97,14 @@ fn renames<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Vec<Change<'a>> {
     found
 }
 
+/// Whether an item is, or belongs to, a partition that the files lack because the option `period` creates such partitions.
+fn is_of_automatic_partition(item: &Item, current: &Catalog, wanted: &Catalog) -> bool {
+    let table = item.table.as_ref().or(item.parent.as_ref());
+    let table = table.unwrap_or(&item.key);
+    let has_period = |above: &&str| wanted.property("period", above).is_some();
+    wanted.get(table).is_none() && current.tables_above(table).iter().any(has_period)
+}
+
 /// Lists what differs. Fails if the attributes of a type would have to change their order.
 pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>> {
     let mut diff = Diff {
@@ -111,6 +119,9 @@ pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>
             .is_some_and(|parent| gone.contains(parent))
         {
             gone.insert(&old.key);
+            continue;
+        }
+        if is_of_automatic_partition(old, current, wanted) {
             continue;
         }
         let must_go = old.sources.iter().any(|source| gone.contains(source))

@@ -354,6 +354,46 @@ async fn a_web_page_writes_nothing_through_the_other_ports() {
 }
 
 #[tokio::test]
+async fn points_go_to_partitions_that_a_job_creates_and_drops() {
+    let folder = Folder::new("partitions");
+    let server = Server::start(
+        folder.path(),
+        Start {
+            cores: 2,
+            io: "auto",
+        },
+    );
+    let create = "CREATE TABLE cpu (at timestamptz NOT NULL) PARTITION BY RANGE (at) \
+                  WITH (period = '1 day')";
+    rows(&server, create).await;
+    let past = "CREATE PARTITIONS OF cpu FROM ('2023-11-14') TO ('2023-11-15')";
+    rows(&server, past).await;
+    let points = "cpu,host=a usage=1 1700000000\ncpu,host=b usage=2 100\ncpu,host=c usage=3\n";
+    let reply = write(&server, "/write?precision=s", points).await;
+    assert_eq!(reply.status, 400, "{reply:?}");
+    assert!(reply.body.contains("line 2: no partition"), "{reply:?}");
+    let hosts = "SELECT host FROM cpu ORDER BY at";
+    assert_eq!(
+        rows(&server, hosts).await,
+        serde_json::json!([["a"], ["c"]])
+    );
+
+    let next = "SELECT 'cpu_' || to_char(now() + interval '2 days', 'YYYYMMDD')";
+    let next = rows(&server, next).await[0][0].as_str().map(str::to_owned);
+    let next = next.expect("a name");
+    rows(&server, &format!("DROP TABLE IF EXISTS {next}")).await;
+    rows(&server, "ALTER TABLE cpu SET (retention = '1 year')").await;
+    let is_done = format!("SELECT to_regclass('{next}') IS NOT NULL AND count(*) = 1 FROM cpu");
+    let begun = Instant::now();
+    while rows(&server, &is_done).await[0][0] != true {
+        assert!(begun.elapsed() < HANG_MAX, "the job does nothing");
+        // reason: nothing tells when the job has run.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(rows(&server, hosts).await, serde_json::json!([["c"]]));
+}
+
+#[tokio::test]
 async fn rows_go_when_they_are_too_old() {
     let folder = Folder::new("retention");
     let server = Server::start(

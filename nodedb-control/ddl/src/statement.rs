@@ -1,5 +1,7 @@
 //! Runs a [`SchemaStatement`] by calling the module of its kind of object.
 
+pub mod partitions;
+
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
@@ -272,10 +274,12 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
                 &catalog.relation(&of.parent)?,
                 &name,
                 &of.bound,
+                true,
                 stop,
             ))
             .await?;
         }
+        Box::pin(partitions::begin(ddl, None, &name, stop)).await?;
     }
     Ok(made)
 }
@@ -323,8 +327,13 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
     }
     refuse_chained_types(&altered.operations)?;
     let mut notices = Vec::new();
+    let sets_options = |own: &Operation| matches!(own, Operation::SetOptions(_));
+    let sets_options = altered.operations.iter().any(sets_options);
     for operation in altered.operations {
         let outcome = match operation {
+            Operation::SetTablespace(to) if catalog.collection(&name).is_some() => {
+                Box::pin(rewrite::cold::set_tablespace(ddl, &name, &to, stop)).await
+            }
             Operation::Owner(to) => {
                 super::owner::give(
                     ddl,
@@ -356,6 +365,9 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
             }
         };
         notices.extend(outcome?.into_notices());
+    }
+    if let Some(old) = catalog.collection(&name).filter(|_| sets_options) {
+        Box::pin(partitions::begin(ddl, Some(old), &name, stop)).await?;
     }
     Ok(Outcome::noted(notices))
 }

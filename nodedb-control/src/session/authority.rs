@@ -457,7 +457,9 @@ impl Session {
         // Other statements check their objects where they find them.
         match &parsed.statement {
             Statement::Maintenance(statement) => match &**statement {
-                Maintenance::Check(table) => owns_named(table),
+                Maintenance::Check(table) | Maintenance::MaintainPartitions(table) => {
+                    owns_named(table)
+                }
                 _ => Ok(()),
             },
             Statement::Stream(statement) => match &**statement {

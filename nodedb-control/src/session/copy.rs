@@ -13,6 +13,7 @@ pub(super) mod from_file;
 mod large;
 mod merge;
 mod options;
+mod partitions;
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -68,7 +69,8 @@ pub struct CopyIn {
     load: Option<Load>,
     /// They are held, however many there are.
     is_held: bool,
-    /// Set if the rows need the session, as for triggers: the `INSERT` that writes the held rows at the end.
+    /// Set if the rows need the session, as for triggers, or are not routed to their partitions yet: the `INSERT` that writes
+    /// the held rows at the end.
     triggering: Option<Arc<Bound>>,
     filter: Option<RowFilter>,
     /// The catalog whose rules the rows are tested against.
@@ -278,7 +280,6 @@ impl Session {
         text: &str,
     ) -> Result<CopyIn> {
         self.check_writable("INSERT")?;
-        collection.refuse_partitioned("the line protocol")?;
         let events = [Event::Insert, Event::Update];
         super::trigger::refuse(
             collection,
@@ -288,10 +289,13 @@ impl Session {
         let none = |_: &[u8], _: &DataType, _| Err(Failure::internal("rows without a format"));
         let (collection, positions) = (collection.clone(), positions.to_vec());
         let options = Options::new(&[], &collection, &positions, Default::default())?;
-        let copy = self.begin_rows(collection, positions, options, None, &text.into(), none)?;
-        if copy.triggering.is_some() {
-            let what = "line protocol for a table whose rows need a routine or a query";
-            return Err(Failure::unsupported(what).with_hint("Write the rows with SQL."));
+        let mut copy = self.begin_rows(collection, positions, options, None, &text.into(), none)?;
+        if let Some(insert) = copy.triggering.take() {
+            if copy.is_held {
+                let what = "line protocol for a table whose rows need a routine or a query";
+                return Err(Failure::unsupported(what).with_hint("Write the rows with SQL."));
+            }
+            copy.maker = copy.maker.routed(&insert, false)?;
         }
         Ok(copy)
     }
@@ -342,7 +346,7 @@ impl Session {
             },
             held: Held::new(self.account()),
             load: None,
-            is_held,
+            is_held: is_held && (filter.is_some() || !bound.can_route()),
             triggering: is_held.then_some(bound),
             filter,
             expects_duplicates: false,
@@ -424,6 +428,8 @@ fn bind_context<'a>(
 fn is_of_row(failure: &Failure) -> bool {
     match failure.code() {
         SqlState::ProgramLimitExceeded => false,
+        // The row belongs to a cold partition.
+        SqlState::ObjectNotInPrerequisiteState => true,
         SqlState::NotNullViolation | SqlState::CheckViolation | SqlState::InsufficientPrivilege => {
             true
         }
@@ -512,6 +518,9 @@ impl CopyIn {
         values: &mut [Value],
         line: u64,
     ) -> Result<std::result::Result<(), Failure>> {
+        if self.load.is_none() && self.columns.collection.is_partitioned() {
+            Box::pin(self.begin_points()).await?;
+        }
         let made = self.make_row(values, line).await;
         match made.map_err(|f| self.redacted(f)) {
             Err(failure) if is_of_row(&failure) => Ok(Err(failure)),
@@ -566,7 +575,9 @@ impl CopyIn {
     async fn begin_load(&mut self) -> Result<()> {
         let table = self.columns.collection.clone();
         let begun = loop {
-            self.renew()?;
+            if let Some(insert) = self.renew()?.filter(|_| table.is_partitioned()) {
+                self.triggering = Some(insert);
+            }
             match Load::begin(&self.context, &table).await {
                 Err(failure) if failure.retry() && !self.is_current() => {}
                 begun => break begun?,
@@ -576,6 +587,9 @@ impl CopyIn {
             self.is_held = true;
             return Ok(());
         };
+        if table.is_partitioned() {
+            return Box::pin(self.begin_routing(load)).await;
+        }
         let load = self.load.insert(load);
         let held = std::mem::replace(&mut self.held, Held::new(self.context.account()));
         for (at, (shard, held)) in held.iter().enumerate() {
@@ -661,6 +675,10 @@ impl CopyIn {
             return load.finish().await;
         }
         let collection = self.columns.collection.clone();
+        if collection.is_partitioned() {
+            // Its load begins with the first point.
+            return Ok(0);
+        }
         let mut keys = HashSet::with_capacity(self.held.rows.len());
         for row in self.held.rows.iter() {
             if !keys.insert(row.key) {
@@ -806,6 +824,16 @@ impl CopyIn {
 
     async fn make_row(&mut self, values: &mut [Value], line: u64) -> Result<()> {
         self.make(values).await?;
+        self.keep_row(line).await
+    }
+
+    /// Adds the row that was made last.
+    async fn keep_row(&mut self, line: u64) -> Result<()> {
+        if let (Some(load), Some(partition)) = (&mut self.load, self.maker.partition())
+            && !load.select(partition.id)
+        {
+            load.open(partition).await?;
+        }
         let made = self.maker.last();
         match &mut self.load {
             Some(load) => load.push(made, line)?,
@@ -827,7 +855,7 @@ impl CopyIn {
         Err(Failure::new(
             SqlState::ProgramLimitExceeded,
             format!(
-                "COPY with WHERE, or into a table with triggers, called functions, partitions, a history, an exclusion constraint or a foreign key to itself, takes at most {max} bytes"
+                "COPY with WHERE, or into a table with triggers, called functions, a history, an exclusion constraint or a foreign key to itself, takes at most {max} bytes"
             ),
         )
         .with_hint("Load the rows in several statements."))

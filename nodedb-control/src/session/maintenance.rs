@@ -8,20 +8,30 @@
 //!   statement is bound to, and again whenever it is bound anew.
 //! * That session has the rights of the table's owner. It calls no sequence, and routines only through
 //!   [`Session::run_restricted`].
+//!
+//! The maintenance of partitions is here too, because a job and two statements share it.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
+use nodedb_ddl::statement::partitions;
+use nodedb_ddl::table::partition::aging::{self, Step};
 use nodedb_query::Bound;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::Origin;
+use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::node::principal::Principal;
+use nodedb_transaction::transaction::StatementContext;
 use nodedb_types::limits::RETENTION_LOCK_WAIT_MS;
-use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState};
+use sqlparser::ast::{Expr, ObjectName};
 
 use super::Session;
+use super::execution::{Execution, Tag};
+use super::schema::boxed;
 
 pub fn table_changed() -> Failure {
     Failure::new(SqlState::ObjectInUse, "the table was changed concurrently")
@@ -142,4 +152,70 @@ impl Session {
             None => Ok(()),
         }
     }
+}
+
+/// Runs `CREATE PARTITIONS`.
+pub(super) async fn create_partitions(
+    session: &mut Session,
+    table: &ObjectName,
+    range: &[Expr; 2],
+    deadline: &Deadline,
+) -> Result<Execution> {
+    const TAG: &str = "CREATE PARTITIONS";
+    let (table, range) = (table.clone(), range.clone());
+    let task = boxed(move |ddl, mut stop| async move {
+        let name = ddl.catalog().relation(&table)?;
+        partitions::create_range(&ddl, &name, &range, &mut stop).await
+    });
+    if session.catalog().has_routines() {
+        Box::pin(session.change_schema_calling(TAG, deadline, task)).await
+    } else {
+        session.change_schema(TAG, deadline, task).await
+    }
+}
+
+/// Runs `MAINTAIN PARTITIONS`. After a failed step it goes on with the others, and then returns the first failure.
+pub(super) async fn maintain_partitions(
+    session: &Session,
+    table: &ObjectName,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    const TAG: &str = "MAINTAIN PARTITIONS";
+    session.check_alone(TAG)?;
+    let catalog = session.catalog();
+    let table = catalog.require(&catalog.relation(table)?)?;
+    if !aging::is_aging(table) {
+        let message = format!(
+            "\"{}\" is not a partitioned table with the option period, cold_after or retention",
+            table.name
+        );
+        return Err(Failure::new(
+            SqlState::ObjectNotInPrerequisiteState,
+            message,
+        ));
+    }
+    let mut outcome = Ok(());
+    for step in aging::steps(&catalog, table, &session.worker.node)? {
+        deadline.check()?;
+        let context = session.statement_context([].into(), deadline);
+        outcome = outcome.and(
+            change_partitions(session, context, table.id, step)
+                .await
+                .map(drop),
+        );
+    }
+    outcome.map(|()| Execution::done(Tag::Plain(TAG)))
+}
+
+/// Does one step for a partitioned table, in a transaction of its own. Returns false if the step was skipped.
+pub fn change_partitions(
+    session: &Session,
+    context: StatementContext,
+    table: CollectionId,
+    step: Step,
+) -> LocalBoxFuture<'static, Result<bool>> {
+    let task =
+        move |ddl, mut stop| async move { partitions::run(&ddl, table, step, &mut stop).await };
+    let done = session.schema_change(context, step.tag(), boxed(task));
+    Box::pin(async move { Ok(done.await?.notices.is_empty()) })
 }

@@ -30,9 +30,11 @@ use sqlparser::ast;
 use super::copy::file;
 use super::copy::from_file::copy_from_file;
 use super::execution::{Execution, Tag};
+use super::maintenance::{create_partitions, maintain_partitions};
 use super::routine::definition;
 use super::{
-    Session, access_token, backup, check, explain, plpgsql, services, set_config, temporary, vacuum,
+    Session, access_token, backup, check, explain, plpgsql, schema, services, set_config,
+    temporary, vacuum,
 };
 
 /// Builds the result columns of a utility statement from a list of names and types.
@@ -48,6 +50,11 @@ pub(super) fn explain_columns(format: ExplainFormat) -> Arc<[ResultColumn]> {
     let is_json = format == ExplainFormat::Json;
     let json = nodedb_types::datatype::table::json::JSON;
     columns(&[("QUERY PLAN", if is_json { json } else { TEXT })])
+}
+
+/// The result of `REFRESH ICEBERG`.
+pub(super) fn tag_columns() -> Arc<[ResultColumn]> {
+    columns(&[("tag", TEXT)])
 }
 
 fn job_columns() -> Arc<[ResultColumn]> {
@@ -146,6 +153,8 @@ impl Session {
                 Maintenance::CheckCluster => Some(check::cluster_columns()),
                 Maintenance::RotateKeys => Some(check::rotation_columns()),
                 Maintenance::RemoveAudit(_) => None,
+                Maintenance::RefreshIceberg => Some(tag_columns()),
+                Maintenance::CreatePartitions(..) | Maintenance::MaintainPartitions(_) => None,
                 Maintenance::CheckAudit => Some(check::audit_columns()),
                 Maintenance::Describe(_) => Some(describe_columns()),
                 Maintenance::ShowJobs => Some(job_columns()),
@@ -313,8 +322,15 @@ impl Session {
             Maintenance::RemoveAudit(first) => {
                 vacuum::remove_audit_rows(self, *first, deadline).await
             }
+            Maintenance::CreatePartitions(table, range) => {
+                Box::pin(create_partitions(self, table, range, deadline)).await
+            }
+            Maintenance::MaintainPartitions(table) => {
+                Box::pin(maintain_partitions(self, table, deadline)).await
+            }
             Maintenance::CheckAudit => check::check_audit(self, deadline).await,
             Maintenance::Describe(table) => self.describe(table),
+            Maintenance::RefreshIceberg => schema::refresh_iceberg(self, deadline).await,
             Maintenance::ResumeJobs => self.resume_jobs(deadline).await,
             Maintenance::ShowJobs => self.show_jobs(),
             Maintenance::ShowCollections => self.show_collections(),

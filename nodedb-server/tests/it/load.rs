@@ -58,6 +58,38 @@ async fn assert_sound(client: &Client, rows: u64) {
 }
 
 #[test]
+fn a_load_into_partitions_locks_only_those_that_get_rows() {
+    let folder = Folder::new();
+    let running = node(&folder);
+    block_on(async {
+        let (writer, other) = (connect(&running).await, connect(&running).await);
+        let tables = format!(
+            "{TABLE} PARTITION BY RANGE (id);
+            CREATE TABLE unused PARTITION OF t FOR VALUES FROM (MINVALUE) TO (0);
+            CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (20000);
+            CREATE TABLE high (s text, n int, id bigint PRIMARY KEY);
+            ALTER TABLE t ATTACH PARTITION high FOR VALUES FROM (20000) TO ({ROWS})"
+        );
+        writer.batch_execute(&tables).await.expect("creates");
+        assert_eq!(code(copy(&writer, 19_000..ROWS + 1).await), "23514");
+        let sink = writer.copy_in(COPY).await.expect("begins");
+        pin_mut!(sink);
+        for from in (0..ROWS).step_by(100) {
+            sink.send(lines(from..from + 100)).await.expect("is taken");
+            if from == ROWS / 2 {
+                assert_eq!(number(&other, "SELECT count(*) FROM t").await, 0);
+                let dropped = other.batch_execute("DROP TABLE unused").await;
+                dropped.expect("does not wait for the load");
+            }
+        }
+        assert_eq!(sink.finish().await.expect("loads"), ROWS);
+        assert_sound(&other, ROWS).await;
+        let high = "SELECT count(*) FROM high WHERE id >= 20000 AND n = id % 7";
+        assert_eq!(number(&other, high).await as u64, ROWS - 20_000);
+    });
+}
+
+#[test]
 fn a_load_larger_than_memory_is_one_transaction() {
     let folder = Folder::new();
     let running = node(&folder);

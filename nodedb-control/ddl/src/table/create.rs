@@ -128,6 +128,9 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
     given.store(&mut collection)?;
     key_value::apply(&mut collection, true)?;
     check_key_types(&collection)?;
+    if create.partition_by.is_none() {
+        super::partition::aging::check(&collection)?;
+    }
     if given.is_array {
         array::complete(&mut collection)?;
     }

@@ -131,6 +131,7 @@ pub fn with_options(collection: &Collection, given: options::Given) -> Result<Co
     changed.options.sort();
     key_value::change(&mut changed, collection)?;
     timeseries::apply(&mut changed)?;
+    super::partition::aging::check(&changed)?;
     Ok(changed)
 }
 

@@ -8,8 +8,10 @@ use nodedb_types::Collection;
 use nodedb_types::{Engine, Failure, Result, SqlState};
 
 use super::alter::change_key;
+use super::partition::aging;
 use super::{array, definition, history, property, rewrite, sharding, timeseries};
 use crate::change::{DdlContext, Outcome};
+use crate::lake::iceberg::option as iceberg;
 use crate::stop::Stop;
 
 fn invalid(message: String) -> Failure {
@@ -42,6 +44,8 @@ pub struct Given {
     /// The table option `history_retention`: how long a system-versioned table keeps old row versions. `None` if the
     /// statement does not mention it, and `Some(None)` if the statement resets it.
     pub history_retention: Option<Option<String>>,
+    /// The new value of `TableProperties::iceberg`, if the statement sets or resets that option.
+    pub iceberg: Option<Option<String>>,
     /// Whether the options select the `array` engine, whose tables are stored as columnar.
     pub is_array: bool,
     /// The engine-specific options with their values, sorted by name. Options that `RESET` names are not included.
@@ -62,6 +66,9 @@ impl Given {
     pub fn store(&self, table: &mut Collection) -> Result<()> {
         super::sync::configure(table, &self.sync)?;
         sharding::configure(table, &self.sharding)?;
+        if let Some(name) = &self.iceberg {
+            table.properties.iceberg.clone_from(name);
+        }
         let mut given = self.storage.iter();
         given.try_for_each(|(name, value)| {
             property::set(&mut table.properties.storage, name, value.as_deref())
@@ -101,6 +108,7 @@ fn read<'a>(
                 return Err(invalid(message));
             }
             ("engine", None) => {}
+            (iceberg::OPTION, value) => given.iceberg = Some(iceberg::parse(value)?),
             (history::RETENTION, _) => given.history_retention = Some(value.cloned()),
             ("engine", Some(name)) => {
                 given.engine = Some(engine_of(name)?);
@@ -121,6 +129,8 @@ fn read<'a>(
         }
     }
     let engine = given.engine.unwrap_or(engine);
+    let can_be_partitioned =
+        matches!(engine, Engine::DocumentStrict | Engine::Columnar) && !given.is_array;
     let own = ENGINES.iter().find(|(of, _)| *of == engine);
     let (engine, own) = if given.is_array {
         (ARRAY, array::OPTIONS)
@@ -128,10 +138,12 @@ fn read<'a>(
         (engine.name(), own.map_or(&[][..], |(_, names)| names))
     };
     for (name, value) in others {
-        if !own.contains(&name.as_str()) {
+        // Only the definition tells whether the table is partitioned by time.
+        let is_of_partitions = can_be_partitioned && aging::OPTIONS.contains(&name.as_str());
+        if !own.contains(&name.as_str()) && !is_of_partitions {
             let message = format!("unrecognized parameter \"{name}\"");
             let mut known = own.to_vec();
-            known.extend(["audit", "engine", "fillfactor"]);
+            known.extend(["audit", "engine", "fillfactor", iceberg::OPTION]);
             known.extend(sharding::OPTIONS);
             known.sort_unstable();
             let hint = format!(

@@ -73,7 +73,8 @@ pub fn oldest_kept(collection: &Collection, now: &Sql) -> Result<Option<Sql>> {
     }))
 }
 
-fn interval(collection: &Collection, name: &str) -> Result<Option<Interval>> {
+/// Returns the option `name`, which must be a positive interval.
+pub(super) fn interval(collection: &Collection, name: &str) -> Result<Option<Interval>> {
     let Some(written) = option(collection, name) else {
         return Ok(None);
     };

@@ -117,6 +117,24 @@ impl Level {
             .map_or(Strategy::Range, |own| own.strategy)
     }
 
+    /// If the table is partitioned by ranges of only the column `name`, and these compare as its values do, returns the
+    /// children in ascending order, without the default partition. Otherwise returns none.
+    pub fn ranges_of(&self, name: &str) -> Vec<usize> {
+        let is_key = matches!(self.key[..], [Expr::Column { .. }])
+            && matches!(self.table.partition_key(), [at] if self.table.columns[*at].name == name);
+        if is_key && self.strategy() == Strategy::Range {
+            self.ranges.iter().map(|(_, child)| *child).collect()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Whether [`Level::ranges_of`] finds children here or at a level below.
+    pub fn has_ranges_of(&self, name: &str) -> bool {
+        let is_below = |own: &Child| matches!(own, Child::Level(own) if own.has_ranges_of(name));
+        !self.ranges_of(name).is_empty() || self.children.iter().any(is_below)
+    }
+
     /// Returns the child partition that accepts a row with these values of the partition key, if there is one.
     pub fn child_for(&self, values: &[Value]) -> Result<Option<usize>> {
         // Every other modulus is a factor of the largest.
@@ -219,7 +237,8 @@ impl Level {
         Ok(())
     }
 
-    fn no_partition(&self, values: &[Value]) -> Failure {
+    /// The failure for a row that no child accepts. `values` are those of its partition key.
+    pub fn no_partition(&self, values: &[Value]) -> Failure {
         let table = &self.table;
         let shown = |value: &Value| {
             if value.is_null() {

@@ -34,7 +34,7 @@ const JANUARY: i64 = 2000 * 12;
 
 /// How wide a bucket is.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Width {
+pub enum Width {
     Months(i64),
     Micros(i64),
 }
@@ -48,7 +48,8 @@ fn overflow() -> Failure {
 }
 
 impl Width {
-    pub(crate) fn of(interval: Interval) -> Result<Width> {
+    /// Fails with 22023 unless the interval is positive, and has either months or days and a time.
+    pub fn of(interval: Interval) -> Result<Width> {
         let micros = i64::from(interval.days)
             .checked_mul(DAY_US)
             .and_then(|days| days.checked_add(interval.micros))
@@ -82,7 +83,7 @@ impl Width {
     }
 
     /// Returns the start of the bucket that contains the local time `at`.
-    pub(crate) fn start(self, at: i64, origin: Option<i64>) -> Result<i64> {
+    pub fn start(self, at: i64, origin: Option<i64>) -> Result<i64> {
         if !is_finite(at) {
             return Ok(at);
         }

@@ -1,5 +1,5 @@
 //! `max(c)` and `min(c)` over one collection, read from the first row of the primary key or of an ordered
-//! index.
+//! index. Those of a range partition key are read from the first partition that has a row.
 //!
 //! The aggregate stays, so of no rows the answer is NULL as ever. Rows with NULL are left out.
 //!
@@ -14,7 +14,11 @@ use nodedb_types::{DataType, Value};
 
 use super::expression_index::IndexedExpressions;
 use super::order::Wanted;
+use super::partitions::Branches;
 use super::{Chain, chain_of, is_outside, keys_of};
+
+/// A plan that reads more partitions twice would have too many operators.
+const COPIED_PARTITIONS_MAX: usize = 2000;
 
 /// Rewrites `min` and `max` aggregates to read only the first row of the primary key or of an ordered index, where
 /// possible. Subqueries are included.
@@ -133,6 +137,14 @@ fn extreme_of(calls: &[(ColumnId, AggregateCall)]) -> Option<(Expr, bool)> {
 /// With `is_one_of_several`, the index must also answer all conditions. Few rows or none may meet another condition, and
 /// each of the scans would then be long.
 fn first_of(all: &Rel, of: Expr, descending: bool, is_one_of_several: bool) -> Option<Rel> {
+    if let Some(id) = of.as_column()
+        && let Some(found) = Branches::ordered_by(all, id)
+        && (!is_one_of_several || found.leaves.len() <= COPIED_PARTITIONS_MAX)
+        && all.outer_columns().is_empty()
+        && !all.calls_routine()
+    {
+        return Some(first_row(without_nulls(all.clone(), &of), of, descending));
+    }
     let chain = chain_of(all).filter(Chain::is_open)?;
     if keys_of(&chain.scan, chain.conjuncts.clone())
         .ok()?
@@ -142,10 +154,7 @@ fn first_of(all: &Rel, of: Expr, descending: bool, is_one_of_several: bool) -> O
     }
     let mut rows = all.clone();
     if !chain.is_never_null(&chain.resolve(of.without_widening().clone())) {
-        rows = Rel::Filter {
-            input: Box::new(rows),
-            predicate: Expr::IsNull(Box::new(of.clone())).negate(),
-        };
+        rows = without_nulls(rows, &of);
     }
     let key = |expr| SortKey {
         expr,
@@ -167,8 +176,20 @@ fn first_of(all: &Rel, of: Expr, descending: bool, is_one_of_several: bool) -> O
             return None;
         }
     }
+    Some(first_row(rows, of, descending))
+}
+
+fn without_nulls(rows: Rel, of: &Expr) -> Rel {
+    Rel::Filter {
+        input: Box::new(rows),
+        predicate: Expr::IsNull(Box::new(of.clone())).negate(),
+    }
+}
+
+/// The row with the least or greatest value of `of`, which must not be NULL in any of `rows`.
+fn first_row(rows: Rel, of: Expr, descending: bool) -> Rel {
     let columns = of.columns().into_iter();
-    Some(Rel::Limit {
+    Rel::Limit {
         input: Box::new(Rel::Sort {
             input: Box::new(Rel::Project {
                 input: Box::new(rows),
@@ -176,9 +197,13 @@ fn first_of(all: &Rel, of: Expr, descending: bool, is_one_of_several: bool) -> O
                     .map(|(id, data_type)| (id, Expr::column(id, data_type)))
                     .collect(),
             }),
-            keys: vec![key(of)],
+            keys: vec![SortKey {
+                expr: of,
+                descending,
+                nulls_first: descending,
+            }],
         }),
         limit: Some(Expr::Constant(Value::Int8(1), DataType::Int8)),
         offset: None,
-    })
+    }
 }

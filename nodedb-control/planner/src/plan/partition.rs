@@ -32,7 +32,13 @@ pub struct PartitionedWrite {
 impl PartitionedWrite {
     /// Returns the leaf partitions that the write can change.
     pub fn leaves(&self) -> Vec<CollectionId> {
-        if self.inserted.is_some() || !self.updated.is_empty() {
+        // The move of an old partition takes long, and must not block the insertion of new rows.
+        if let Some(Input::Ready(batches)) = &self.inserted
+            && let [rows] = &batches[..]
+            && let Some(reached) = self.router.leaves_for(rows)
+        {
+            reached
+        } else if self.inserted.is_some() || !self.updated.is_empty() {
             self.router.leaves()
         } else {
             self.plans.iter().map(|plan| plan.collection.id).collect()
@@ -51,6 +57,9 @@ pub struct Routed {
 pub trait Router: Send + Sync {
     /// Returns the ids of all leaf partitions of the partitioned table.
     fn leaves(&self) -> Vec<CollectionId>;
+
+    /// Returns the ids of the leaf partitions that take new `rows`. `None` if that is not known yet, or if a row fails.
+    fn leaves_for(&self, rows: &RecordBatch) -> Option<Vec<CollectionId>>;
 
     /// Returns the names of the constraints, in all leaf partitions, that the write's `ON CONFLICT` handles.
     fn takes_conflicts_of(&self) -> Vec<String>;

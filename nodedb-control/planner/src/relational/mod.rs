@@ -18,7 +18,6 @@
 //! number of times, and a plan that grows beyond [`OPERATORS_MAX`] is refused (54001), so planning
 //! ends.
 
-mod buckets;
 mod calls;
 pub(crate) mod constants;
 mod demand;
@@ -84,6 +83,7 @@ pub fn plan(mut rel: Rel, foreign_keys_hold: bool) -> Result<Graph> {
     set_operations::lower(&mut graph);
     graph.domains = domain::Domains::new(&graph);
     pushdown::conditions(&mut graph);
+    search::read_partitions_in_order(&mut graph);
     search::limit_branches(&mut graph);
     search::separate_scores(&mut graph);
     if foreign_keys_hold {

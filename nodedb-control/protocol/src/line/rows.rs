@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_ddl::table::partition::aging;
 use nodedb_ddl::table::timeseries;
 use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::datetime::check_timestamp;
@@ -263,11 +264,19 @@ fn table(
         });
     };
     let refused = |why: &str| Err(Unfit::Refused(format!("the table \"{measurement}\" {why}")));
-    match timeseries::time_column(table) {
-        _ if table.engine != Engine::Timeseries => refused("is not a time series"),
+    match time_of_points(table) {
+        None if table.is_partitioned() => refused("is not partitioned by ranges of time"),
+        _ if table.engine != Engine::Timeseries && !table.is_partitioned() => {
+            refused("is not a time series")
+        }
         None => refused("has no time column"),
         Some(_) => Ok(table.clone()),
     }
+}
+
+/// The position of the column that takes the time of a point.
+fn time_of_points(table: &Collection) -> Option<usize> {
+    aging::time_key(table).or_else(|| timeseries::time_column(table))
 }
 
 /// The columns that the names of a point mean.
@@ -294,7 +303,7 @@ fn layout(
                 None => Err(Unfit::Missing),
             };
         };
-        if timeseries::time_column(table) == Some(column) {
+        if time_of_points(table) == Some(column) {
             return refused(format!(
                 "\"{name}\" is the column with the time of the point"
             ));
@@ -321,7 +330,7 @@ impl Writer {
         beside_defaults: Vec<usize>,
         mode: Mode,
     ) -> Result<Writer> {
-        let time = timeseries::time_column(&table)
+        let time = time_of_points(&table)
             .ok_or_else(|| Failure::internal("a time series without a time"))?;
         let is_given = |at: usize| {
             let column = &table.columns[at];
@@ -397,7 +406,7 @@ impl Writer {
             return Ok(0);
         };
         let (columns, table) = (&self.layout.columns, &self.table);
-        let time_column = timeseries::time_column(table).unwrap_or_default();
+        let time_column = time_of_points(table).unwrap_or_default();
         if let DataType::Date | DataType::Rounded(_, ..6) = table.columns[time_column].data_type {
             return Ok(0);
         }
@@ -466,7 +475,7 @@ impl Writer {
             }
         }
         let time = request.time_of(point.time)?;
-        let time_column = timeseries::time_column(&self.table).unwrap_or_default();
+        let time_column = time_of_points(&self.table).unwrap_or_default();
         let time_type = &self.table.columns[time_column].data_type;
         self.values[self.time] = Value::TimestampTz(time).coerce(time_type)?;
         Ok(())

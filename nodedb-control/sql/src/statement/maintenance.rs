@@ -1,6 +1,6 @@
 //! Statements that inspect or maintain the database: `VACUUM`, `BACKUP`, `CHECKPOINT`, `CHECK`, `DESCRIBE` and the lists of `SHOW`.
 
-use sqlparser::ast::ObjectName;
+use sqlparser::ast::{Expr, ObjectName};
 use sqlparser::parser::Parser;
 
 use super::Statement;
@@ -29,7 +29,13 @@ pub enum Maintenance {
     RemoveAudit(i64),
     CheckCluster,
     Checkpoint,
+    /// `CREATE PARTITIONS OF name FROM (time) TO (time)`.
+    CreatePartitions(ObjectName, Box<[Expr; 2]>),
     Describe(ObjectName),
+    /// `MAINTAIN PARTITIONS OF name`.
+    MaintainPartitions(ObjectName),
+    /// `REFRESH ICEBERG`: publishes a new snapshot of the database's Iceberg tables.
+    RefreshIceberg,
     /// `RESUME JOBS`: resumes the background jobs, such as schedules and webhooks, that restoring a backup has paused.
     ResumeJobs,
     /// `ROTATE CLUSTER KEYS`.
@@ -86,6 +92,27 @@ pub(super) fn backup(parser: &mut Parser) -> ParseResult<Statement> {
 pub(super) fn checkpoint(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("checkpoint")?;
     Ok(Maintenance::Checkpoint.into())
+}
+
+pub(super) fn create_partitions(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("create partitions of")?;
+    let table = parser.qualified_name()?;
+    let mut limit = |word| {
+        parser.need(word)?;
+        parser.in_parentheses(|parser| parser.expr())
+    };
+    let range = [limit("from")?, limit("to")?];
+    Ok(Maintenance::CreatePartitions(table, Box::new(range)).into())
+}
+
+pub(super) fn maintain_partitions(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("maintain partitions of")?;
+    Ok(Maintenance::MaintainPartitions(parser.qualified_name()?).into())
+}
+
+pub(super) fn refresh_iceberg(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("refresh iceberg")?;
+    Ok(Maintenance::RefreshIceberg.into())
 }
 
 pub(super) fn resume(parser: &mut Parser) -> ParseResult<Statement> {
@@ -166,7 +193,13 @@ impl Print for Maintenance {
                 out.put(("REMOVE AUDIT ROWS BEFORE ", &*first.to_string()))
             }
             Maintenance::CheckCluster => out.put("CHECK CLUSTER"),
+            Maintenance::CreatePartitions(table, range) => {
+                out.put(("CREATE PARTITIONS OF ", table));
+                out.put((" FROM (", &range[0], ") TO (", &range[1], ")"));
+            }
+            Maintenance::MaintainPartitions(table) => out.put(("MAINTAIN PARTITIONS OF ", table)),
             Maintenance::Describe(table) => out.put(("DESCRIBE TABLE ", table)),
+            Maintenance::RefreshIceberg => out.put("REFRESH ICEBERG"),
             Maintenance::ResumeJobs => out.put("RESUME JOBS"),
             Maintenance::RotateKeys => out.put("ROTATE CLUSTER KEYS"),
             Maintenance::ShowJobs => out.put("SHOW JOBS"),

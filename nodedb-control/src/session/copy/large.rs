@@ -12,7 +12,7 @@ impl CopyIn {
     /// Builds one table row for the `COPY`, moving its column values out of `values`. The result stays in the `COPY`'s row
     /// builder, `maker`.
     pub(super) async fn make(&mut self, values: &mut [Value]) -> Result<()> {
-        if self.takes_cells() {
+        if self.maker.is_plain() {
             return budget::scope(|| self.maker.make(values).map(drop));
         }
         // Defaults and checks can take any time.
@@ -64,13 +64,8 @@ impl CopyIn {
         if !is_made {
             return Ok(());
         }
-        let (made, line) = (self.maker.last(), self.input.line());
-        let pushed = match &mut self.load {
-            Some(load) => load.push(made, line),
-            None => self.held.push(made, line),
-        };
-        pushed
-            .and_then(|()| self.check_size(0))
-            .map_err(|failure| at_line(failure, &self.columns.collection.name, line))
+        let line = self.input.line();
+        let kept = self.keep_row(line).await;
+        kept.map_err(|failure| at_line(failure, &self.columns.collection.name, line))
     }
 }

@@ -15,7 +15,7 @@ use nodedb_query::settings::server::ServerSettings;
 use nodedb_types::DatabaseId;
 use nodedb_types::database::Database;
 use nodedb_types::role::Role;
-use nodedb_types::{Failure, RoleId, SessionId, SqlState, TxnId, Value, text};
+use nodedb_types::{CollectionId, Failure, RoleId, SessionId, SqlState, TxnId, Value, text};
 
 use nodedb_sql::parse::without_secrets;
 
@@ -48,6 +48,9 @@ impl Recipients {
 const SHOWN_BYTES_MAX: usize = 4 << 10;
 /// Most bytes of a failed statement that are searched for passwords.
 const SEARCHED_BYTES_MAX: usize = 16 * SHOWN_BYTES_MAX;
+
+/// A session that has been idle for so many microseconds no longer counts as loading a dump.
+const LOADING_IDLE_US_MAX: i64 = 60_000_000;
 
 /// The connection details of a session, such as its protocol and client address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -166,6 +169,8 @@ pub struct Present {
     row_lock_holders: Vec<TxnId>,
     /// Kept where they may have to be logged.
     parameters: Option<Arc<[Value]>>,
+    /// Set while the session loads a dump: the tables whose partitions it may still create or fill.
+    loaded: Option<Vec<CollectionId>>,
 }
 
 /// What a session has measured since the last [`Activity::flush`].
@@ -258,6 +263,25 @@ impl Activity {
     /// Sets the duration from which on this session's statements are logged. With `None` the server's setting applies.
     pub fn set_slow_ns(&self, slow_ns: Option<u64>) {
         self.lock().slow_ns = slow_ns;
+    }
+
+    /// Records whether the session's schema changes are those of a dump.
+    pub fn set_loading(&self, is_loading: bool) {
+        let loaded = &mut self.lock().loaded;
+        *loaded = is_loading.then(|| loaded.take().unwrap_or_default());
+    }
+
+    /// If the session loads a dump, keeps background jobs from changing the partitions of a table, and returns true.
+    pub fn hold_if_loading(&self, table: CollectionId) -> bool {
+        let loaded = &mut self.lock().loaded;
+        loaded.as_mut().map(|all| all.push(table)).is_some()
+    }
+
+    /// Whether the session still holds a table with [`Activity::hold_if_loading`].
+    pub fn is_loading(&self, table: CollectionId) -> bool {
+        let present = self.lock();
+        present.loaded.iter().flatten().any(|own| *own == table)
+            && (present.is_active || now_us(&self.clock) - present.changed_us < LOADING_IDLE_US_MAX)
     }
 
     /// Marks the session as waiting for the row locks of these transactions, until the returned guard is dropped.

@@ -3,8 +3,11 @@
 //! Rows and their unique entries go to the cores in requests of some hundred kilobytes, a few in flight per core. So
 //! the client, the worker and the cores work in parallel, and control holds little. A load is part of the client's
 //! transaction or has one of its own.
+//!
+//! A load into a partitioned table locks each partition when its first row arrives. So other partitions can be moved or
+//! dropped meanwhile. All partitions share the buffers' limits.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
@@ -21,6 +24,7 @@ use nodedb_types::{
 
 use super::new_rows::NewRows;
 use super::pipeline::Pipeline;
+use crate::catalog::Snapshot;
 use crate::node::locks::advisory::WithinTxn;
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::deadlock::unless_deadlocked;
@@ -101,11 +105,35 @@ fn with_whole_pool(context: &StatementContext) -> Arc<Statement> {
     })
 }
 
-/// Rows of one collection that are not sent yet, by shard. The first is the table, the others have the entries of
-/// its unique indexes.
+/// Whether the partitions of a table can be loaded. A foreign key within the tree needs all rows at once.
+fn are_loadable(context: &StatementContext, catalog: &Snapshot, table: &Collection) -> bool {
+    let all = catalog.descendants(table);
+    let is_within = |id| all.iter().any(|own| own.id == id);
+    all.iter().all(|own| {
+        NewRows::new(context, catalog, own).is_some()
+            && !own.references.iter().any(|key| {
+                let to = catalog.collection_by_id(key.to);
+                to.is_some_and(|to| to.bound().is_some() && is_within(to.id))
+            })
+    })
+}
+
+/// Rows of one collection that are not sent yet, by shard.
 struct Target {
     collection: CollectionId,
+    /// The position of its table in [`Load::tables`].
+    table: usize,
     shards: Vec<RowList>,
+}
+
+/// The table that a load names, or one of its partitions.
+struct Destination {
+    table: Arc<Collection>,
+    types: Vec<DataType>,
+    constraints: NewRows,
+    /// The position of the target with its rows. Those with the entries of its unique indexes follow.
+    target: usize,
+    rows: u64,
 }
 
 /// Rows on their way to one core.
@@ -124,10 +152,14 @@ pub struct Load {
     command: Command,
     /// Until the end of a load with a transaction of its own.
     own_transaction: Option<WithinTxn>,
-    table: Arc<Collection>,
-    types: Vec<DataType>,
+    /// The table, and then the partitions that have got rows.
+    tables: Vec<Destination>,
+    /// The position in `tables` of each partition, and of the table that takes the next rows.
+    places: HashMap<CollectionId, usize>,
+    current: usize,
+    /// The catalog by which the rows are routed.
+    catalog: Arc<Snapshot>,
     relation: Arc<str>,
-    constraints: NewRows,
     statement: Arc<Statement>,
     targets: Vec<Target>,
     parts: Vec<CoreLoad>,
@@ -164,15 +196,18 @@ impl Load {
             let Some(constraints) = NewRows::new(&context, &catalog, table) else {
                 return Ok(None);
             };
+            if table.is_partitioned() {
+                if !are_loadable(&context, &catalog, table) {
+                    return Ok(None);
+                }
+                // The cores would refuse all rows after a change of any partition.
+                let versions = context.schema_versions.iter().filter(|(id, _)| {
+                    let known = catalog.collection_by_id(*id);
+                    known.is_some_and(|own| own.bound().is_none() || own.id == table.id)
+                });
+                context.schema_versions = versions.copied().collect();
+            }
             let config = &context.worker.node.config;
-            let entries = constraints
-                .entries
-                .iter()
-                .map(|entries| entries.collection.id);
-            let target = |collection| Target {
-                collection,
-                shards: vec![RowList::default(); usize::from(config.shards)],
-            };
             let mut parts = Vec::new();
             let mut part_of_shard = vec![0; usize::from(config.shards)];
             for (core, shards) in context
@@ -190,21 +225,77 @@ impl Load {
                     under_way: VecDeque::new(),
                 });
             }
-            Ok(Some(Load {
+            let mut load = Load {
                 statement: with_whole_pool(&context),
                 command,
                 own_transaction,
                 relation: (&*table.name).into(),
-                table: table.clone(),
-                types: table.columns.iter().map(|c| c.data_type).collect(),
-                targets: [table.id].into_iter().chain(entries).map(target).collect(),
-                constraints,
+                tables: Vec::new(),
+                places: HashMap::new(),
+                current: 0,
+                catalog,
+                targets: Vec::new(),
                 parts,
                 part_of_shard,
                 rows: 0,
                 kind: plan::Command::Copy,
                 context,
-            }))
+            };
+            load.add(table, constraints);
+            Ok(Some(load))
+        })
+    }
+
+    /// Adds a locked table, which takes the next rows.
+    fn add(&mut self, table: &Arc<Collection>, constraints: NewRows) {
+        let (at, target) = (self.tables.len(), self.targets.len());
+        let entries = constraints.entries.iter().map(|own| own.collection.id);
+        let targets = [table.id].into_iter().chain(entries);
+        self.targets.extend(targets.map(|collection| Target {
+            collection,
+            table: at,
+            shards: vec![RowList::default(); self.part_of_shard.len()],
+        }));
+        self.tables.push(Destination {
+            table: table.clone(),
+            types: table.columns.iter().map(|c| c.data_type).collect(),
+            constraints,
+            target,
+            rows: 0,
+        });
+        self.places.insert(table.id, at);
+        self.current = at;
+    }
+
+    /// Sends the next rows to a partition of the table. Returns false if [`Load::open`] must do that.
+    pub fn select(&mut self, partition: CollectionId) -> bool {
+        if self.tables[self.current].table.id != partition {
+            let Some(at) = self.places.get(&partition) else {
+                return false;
+            };
+            self.current = *at;
+        }
+        true
+    }
+
+    /// Locks a partition of the table, and sends the next rows to it. Fails with 55006 if it has changed since the load began.
+    pub fn open<'a>(
+        &'a mut self,
+        partition: &'a Arc<Collection>,
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            table::share(&self.context, partition.id).await?;
+            let catalog = self.command.transaction.catalog();
+            let is_same = catalog.collection_by_id(partition.id) == Some(partition)
+                && catalog.deciding_bounds(partition) == self.catalog.deciding_bounds(partition);
+            let constraints = NewRows::new(&self.context, &catalog, partition);
+            let Some(constraints) = constraints.filter(|_| is_same) else {
+                let message = format!("table \"{}\" was changed concurrently", partition.name);
+                return Err(Failure::new(SqlState::ObjectInUse, message));
+            };
+            catalog.check_enforcing_indexes(partition.id)?;
+            self.add(partition, constraints);
+            Ok(())
         })
     }
 
@@ -227,13 +318,14 @@ impl Load {
 
     /// Buffers a row of the load. The caller must call [`Load::send_full`] regularly to drain the buffers.
     pub fn push(&mut self, row: NewRow<'_>, line: u64) -> Result<()> {
-        if !self.constraints.is_empty() {
+        if !self.tables[self.current].constraints.is_empty() {
             self.push_constraints(row, line)?;
         }
         let NewRow {
             shard, key, row, ..
         } = row;
         self.put(0, shard, LoadRow { key, row, line });
+        self.tables[self.current].rows += 1;
         self.rows += 1;
         Ok(())
     }
@@ -255,16 +347,17 @@ impl Load {
     /// Notes what a row refers to, and adds its entries of unique indexes.
     fn push_constraints(&mut self, row: NewRow<'_>, line: u64) -> Result<()> {
         let decoded;
+        let to = &mut self.tables[self.current];
         let values = match row.values {
             Some(values) => values,
             None => {
-                decoded = RowView::new(row.row)?.to_values(&self.types)?;
+                decoded = RowView::new(row.row)?.to_values(&to.types)?;
                 &decoded
             }
         };
-        self.constraints.note(values)?;
-        for at in 0..self.constraints.entries.len() {
-            let entries = &self.constraints.entries[at];
+        to.constraints.note(values)?;
+        for at in 0..to.constraints.entries.len() {
+            let entries = &self.tables[self.current].constraints.entries[at];
             let own = entries.columns.iter().map(|at| values[*at].clone());
             let Some(entry) = entries.entry(own.collect(), row.key)? else {
                 continue;
@@ -276,7 +369,9 @@ impl Load {
         Ok(())
     }
 
+    /// `target` counts from that of the current table's rows.
     fn put(&mut self, target: usize, shard: ShardId, row: LoadRow<'_>) {
+        let target = self.tables[self.current].target + target;
         let part = self.part_of_shard[usize::from(shard.0)];
         self.parts[part].bytes += row.key.len() + row.row.len() + ROW_BYTES;
         self.targets[target].shards[usize::from(shard.0)].push(row);
@@ -294,13 +389,20 @@ impl Load {
                 }
             }
             if is_sent {
-                self.constraints
-                    .check_references(&self.context, &self.command)
-                    .await
+                self.check_references().await
             } else {
                 Ok(())
             }
         })
+    }
+
+    async fn check_references(&mut self) -> Result<()> {
+        for Destination { constraints, .. } in &mut self.tables {
+            constraints
+                .check_references(&self.context, &self.command)
+                .await?;
+        }
+        Ok(())
     }
 
     async fn send(&mut self, part: usize) -> Result<()> {
@@ -312,6 +414,8 @@ impl Load {
             for &id in &self.parts[part].shards {
                 let rows = &mut self.targets[target].shards[usize::from(id.0)];
                 if rows.is_empty() {
+                    // A partition that gets no more rows must not keep its buffers.
+                    *rows = RowList::default();
                     continue;
                 }
                 // The next request will have about as many.
@@ -350,8 +454,9 @@ impl Load {
         };
         let done = self.context.worker.dispatcher.done(reader);
         let done = unless_deadlocked(&self.context, &self.command, done).await;
-        done.map_err(|failure| match target.checked_sub(1) {
-            Some(index) => self.constraints.entries[index].failure(&self.table, failure),
+        let to = &self.tables[self.targets[target].table];
+        done.map_err(|failure| match target.checked_sub(to.target + 1) {
+            Some(index) => to.constraints.entries[index].failure(&to.table, failure),
             None => failure,
         })
     }
@@ -375,15 +480,19 @@ impl Load {
                 self.await_first(part).await?;
             }
         }
-        self.constraints
-            .check_references(&self.context, &self.command)
-            .await?;
-        if self.kind == plan::Command::Copy {
-            self.context
-                .count_write(CountedWrite::load(self.table.id), self.rows);
+        self.check_references().await?;
+        // The partitions end first, as in the write pipeline.
+        for (at, Destination { table, rows, .. }) in self.tables.iter().enumerate().rev() {
+            if self.kind == plan::Command::Copy && !table.is_partitioned() {
+                self.context
+                    .count_write(CountedWrite::load(table.id), *rows);
+            }
+            let pipeline = match at {
+                0 => Pipeline::after_load(table, self.kind, self.rows),
+                _ => Pipeline::after_load(table, plan::Command::Insert, *rows),
+            };
+            Box::pin(pipeline.finish(&self.context, &self.command)).await?;
         }
-        let pipeline = Pipeline::after_load(&self.table, self.kind, self.rows);
-        Box::pin(pipeline.finish(&self.context, &self.command)).await?;
         match self.own_transaction {
             Some(_) => self.command.transaction.commit(&self.context).await,
             None => Ok(()),

@@ -16,7 +16,10 @@
 
 pub mod expiry;
 pub mod history;
+pub mod partitions;
 mod span;
+
+pub use nodedb_ddl::lake::sweep::Sweep;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -16,14 +16,17 @@ type Expressions = Vec<(ColumnId, Expr)>;
 pub(in crate::relational) fn limit_branches(graph: &mut Graph) {
     for_trees(graph, visit);
     for_trees(graph, |_, rel| {
-        if any_scan(rel, &|scan| !scan.extras.is_empty()) {
+        if any_scan(rel, &|scan| {
+            !scan.extras.is_empty() || scan.hints.partition.is_some()
+        }) {
             let all = visible(rel).into_iter().map(|(id, _)| id).collect();
             narrow_unions(rel, &all);
         }
     });
 }
 
-/// Removes the columns that nothing reads from each `UNION ALL`, so that no branch computes a score in vain.
+/// Removes the columns that nothing reads from each `UNION ALL`, so that no branch fetches a column or computes a score in
+/// vain.
 fn narrow_unions(rel: &mut Rel, wanted: &Wanted) {
     if let Rel::SetOperation {
         kind: SetKind::Union,
@@ -124,7 +127,7 @@ fn limited(
     }
 }
 
-fn renaming(from: &Columns, to: &Columns) -> Expressions {
+pub(super) fn renaming(from: &Columns, to: &Columns) -> Expressions {
     from.iter()
         .map(|(id, _)| *id)
         .zip(to.iter().map(column))

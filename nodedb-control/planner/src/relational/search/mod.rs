@@ -11,6 +11,7 @@
 //! [`tried`] uses subplans for the row policies whose errors must be caught.
 
 mod branches;
+mod in_order;
 mod joined;
 mod keyless;
 mod lateral;
@@ -31,6 +32,7 @@ use super::graph::{Columns, Graph, Named, for_subqueries, kept, one_row};
 use crate::access::{expand_partitions, prepare_scans};
 
 pub(super) use branches::limit_branches;
+pub(super) use in_order::read_partitions_in_order;
 pub(super) use joined::share_runs;
 pub(super) use scores::separate_scores;
 

@@ -338,8 +338,17 @@ impl WriteTemplate {
     }
 
     fn checks_with(&self, policies: &[RowCheck], given: &Given<'_>) -> Result<Arc<Checks>> {
+        self.checks_of(&self.checks, policies, given)
+    }
+
+    pub(super) fn checks_of(
+        &self,
+        conditions: &[(String, Expr)],
+        policies: &[RowCheck],
+        given: &Given<'_>,
+    ) -> Result<Arc<Checks>> {
         let fold = |(name, e): &(String, Expr)| Ok((name.clone(), given.fold(e.clone())?));
-        let conditions = self.checks.iter().map(fold).collect::<Result<_>>()?;
+        let conditions = conditions.iter().map(fold).collect::<Result<_>>()?;
         let generated = fold_all(&self.generated, given)?;
         let policies = policies.iter();
         let policies = policies.map(|(name, e)| Ok((name.clone(), given.fold(e.clone())?)));

@@ -3,6 +3,8 @@
 //! What is the same for all rows is worked out once: the table's checks, constant defaults, the columns'
 //! types. A row costs little more than its encoding.
 
+mod routing;
+
 use std::ops::Range;
 
 use nodedb_expr::catalog::environment::Environment;
@@ -10,6 +12,7 @@ use nodedb_planner::plan::trigger::{Input, batch_of};
 use nodedb_planner::plan::{CheckedRows, types};
 use nodedb_types::{ShardId, Value, key, row};
 
+use self::routing::Routing;
 use super::*;
 use crate::{BindContext, Bound};
 
@@ -39,6 +42,8 @@ pub struct RowMaker {
     values: Vec<Value>,
     key: Vec<u8>,
     row: Vec<u8>,
+    /// Set if the rows are built for the partitions of the table.
+    routing: Option<Box<Routing>>,
 }
 
 /// An encoded row built by a `RowMaker`, with its key and shard.
@@ -118,6 +123,11 @@ impl Bound {
         matches!(&self.template, Template::Write(write) if write.holds_rows())
     }
 
+    /// Whether rows that would be held can also be stored in their partitions as they arrive. See [`RowMaker::routed`].
+    pub fn can_route(&self) -> bool {
+        matches!(&self.template, Template::Write(write) if routing::is_possible(write))
+    }
+
     /// Plans the insertion of those bulk-loaded `rows` that pass `filter`. They replace the `VALUES` of this `INSERT`. The
     /// statement's [`RowMaker`] must have encoded them.
     pub fn plan_rows<'a>(
@@ -190,8 +200,11 @@ fn no_insert() -> Failure {
 
 impl WriteTemplate {
     fn holds_rows(&self) -> bool {
+        self.partitions.is_some() || self.needs_session()
+    }
+
+    fn needs_session(&self) -> bool {
         self.triggers.is_some()
-            || self.partitions.is_some()
             || self.collection.properties.versioning.is_some()
             || self.check_queries.is_some()
             || self.calls.in_rules
@@ -290,6 +303,20 @@ impl WriteTemplate {
         };
         Ok(RowMaker {
             types: types(&self.collection),
+            ..RowMaker::new(collection, cells, checks, environment)
+        })
+    }
+}
+
+impl RowMaker {
+    fn new(
+        collection: Arc<Collection>,
+        cells: Vec<Cell>,
+        checks: Arc<Checks>,
+        environment: Environment,
+    ) -> RowMaker {
+        RowMaker {
+            types: types(&collection),
             collection,
             cells,
             checks,
@@ -299,11 +326,30 @@ impl WriteTemplate {
             values: Vec::new(),
             key: Vec::new(),
             row: Vec::new(),
-        })
+            routing: None,
+        }
     }
-}
 
-impl RowMaker {
+    /// Returns a maker for the same input that builds each row for its partition. `insert` is the current statement, for which
+    /// [`Bound::can_route`] must be true. If `is_complete`, the input has a value for every column of the table instead.
+    pub fn routed(&self, insert: &Bound, is_complete: bool) -> Result<RowMaker> {
+        let Template::Write(write) = &insert.template else {
+            return Err(no_insert());
+        };
+        let leaves = write.partitions.as_ref().ok_or_else(no_insert)?;
+        let mut maker = self.blank();
+        if is_complete {
+            maker.cells = (0..self.types.len()).map(Cell::Given).collect();
+        }
+        maker.routing = Some(Box::new(Routing::new(leaves)));
+        Ok(maker)
+    }
+
+    /// The partition of the row that was built last, if this maker is [`RowMaker::routed`].
+    pub fn partition(&self) -> Option<&Arc<Collection>> {
+        Some(&self.routing.as_ref()?.maker()?.collection)
+    }
+
     /// Builds one encoded table row for a bulk load from the input values `given`. The values are moved out, leaving NULLs.
     /// Fails with 23502, 22001, 22003 or a similar SQLSTATE if the row does not fit the table.
     pub fn make(&mut self, given: &mut [Value]) -> Result<NewRow<'_>> {
@@ -315,6 +361,9 @@ impl RowMaker {
     /// [`RowMaker::make`].
     pub fn begin(&mut self, given: &mut [Value]) -> Result<()> {
         self.values.clear();
+        if let Some(routing) = &mut self.routing {
+            routing.current = None;
+        }
         if self
             .cells
             .iter()
@@ -349,6 +398,10 @@ impl RowMaker {
             }
             given.fill(Value::Null);
         }
+        if let Some(routing) = &mut self.routing {
+            routing.complete(&mut self.values, &self.environment)?;
+            return Ok(self.last());
+        }
         self.checks.complete(&mut self.values)?;
         self.key.clear();
         for column in key_sources(&self.collection) {
@@ -361,35 +414,41 @@ impl RowMaker {
 
     /// Returns the row that [`RowMaker::make`] built most recently.
     pub fn last(&self) -> NewRow<'_> {
+        let routed = self.routing.as_ref().and_then(|own| own.maker());
+        let maker = routed.unwrap_or(self);
         NewRow {
-            values: Some(&self.values),
-            ..self.made()
+            values: Some(&maker.values),
+            ..maker.made()
         }
     }
 
     /// Moves this `RowMaker` out, so that another thread can build rows with it. A blank one stays in `self`, and the
     /// caller must put the original back afterwards.
     pub fn take(&mut self) -> RowMaker {
-        let blank = RowMaker {
-            collection: self.collection.clone(),
-            types: self.types.clone(),
-            cells: self.cells.clone(),
-            checks: self.checks.clone(),
-            environment: self.environment.clone(),
-            ids: 0..0,
-            ids_taken: 0,
-            values: Vec::new(),
-            key: Vec::new(),
-            row: Vec::new(),
-        };
+        let blank = self.blank();
         std::mem::replace(self, blank)
+    }
+
+    fn blank(&self) -> RowMaker {
+        let (table, environment) = (self.collection.clone(), self.environment.clone());
+        RowMaker {
+            types: self.types.clone(),
+            ..RowMaker::new(table, self.cells.clone(), self.checks.clone(), environment)
+        }
     }
 
     /// Whether a bulk load may pass already encoded column values to [`RowMaker::make_of_cells`]. It may if no column has
     /// to be computed, `NOT NULL` is the only check, and omitted columns default to NULL.
     pub fn takes_cells(&self) -> bool {
+        self.routing.is_none() && self.is_plain()
+    }
+
+    /// Whether a row is built without evaluating an expression.
+    pub fn is_plain(&self) -> bool {
         let is_plain = |cell: &Cell| matches!(cell, Cell::Given(_) | Cell::Constant(Value::Null));
-        self.checks.is_only_not_null() && self.cells.iter().all(is_plain)
+        self.checks.is_only_not_null()
+            && self.cells.iter().all(is_plain)
+            && self.routing.as_ref().is_none_or(|own| own.is_plain)
     }
 
     /// Builds a row from one encoded cell per table column, in the format of `nodedb_types::row`. The caller must have

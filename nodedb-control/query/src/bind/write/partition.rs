@@ -42,14 +42,14 @@ use crate::bind::{Binder, define};
 /// The per-partition writes of one statement on a partitioned table.
 pub(super) struct LeafWrites {
     /// That of the partitioned table.
-    scan: Scan,
-    tree: Arc<Partitions>,
+    pub scan: Scan,
+    pub tree: Arc<Partitions>,
     /// One for each leaf.
-    writes: Vec<WriteTemplate>,
+    pub writes: Vec<WriteTemplate>,
     /// For an `UPDATE` that can move rows: the deletion and the insertion of each leaf. Otherwise empty.
     moves: Vec<[WriteTemplate; 2]>,
     /// The partition keys that call routines.
-    calling_keys: Vec<Expr>,
+    pub calling_keys: Vec<Expr>,
 }
 
 impl LeafWrites {
@@ -399,6 +399,10 @@ fn leaf_write(
     {
         write.watched = (0..table.columns.len()).collect();
     }
+    let is_of_view = |(name, _): &&(String, Expr)| {
+        command != Command::Delete && crate::bind::incremental::is_write_check(&of.collection, name)
+    };
+    (write.checks).extend(of.checks.iter().filter(is_of_view).cloned());
     add_partition_constraint(binder, &mut write)?;
     let mut fired = write.triggers.iter().flat_map(|own| &own.all);
     if command == Command::Update
@@ -602,6 +606,18 @@ impl LeafRouter {
 impl Router for LeafRouter {
     fn leaves(&self) -> Vec<CollectionId> {
         self.leaves.collections().collect()
+    }
+
+    fn leaves_for(&self, rows: &RecordBatch) -> Option<Vec<CollectionId>> {
+        if !self.leaves.calling_keys.is_empty() {
+            return None;
+        }
+        let reached = self.by_leaf(rows).ok()?.into_keys();
+        Some(
+            reached
+                .map(|at| self.leaves.writes[at].collection.id)
+                .collect(),
+        )
     }
 
     fn takes_conflicts_of(&self) -> Vec<String> {
