@@ -134,22 +134,22 @@ def work_of(lake, connection):
 
 
 def check_trino(lake, connection, suite, expected):
-    before = work_of(lake, connection)
     queries = {number: tpch_query(suite, number) for number in range(1, 23)}
-    answers = {number: connection.execute(query).fetchall() for number, query in queries.items()}
     cluster = readers.Trino(lake, workers=2)
     idle = work_of(lake, connection)
-    assert idle[0] != before[0] and idle[1] > before[1], "the counters do not show NodeDB's own queries"
     assert totals(cluster.rows) == expected
     assert cluster.rows(TAGGED.format("FOR")) == [expected[0][:1]]
+    answers = {number: cluster.rows(query) for number, query in queries.items()}
+    assert work_of(lake, connection) == idle, "NodeDB has read tables for Trino"
     for number, query in queries.items():
-        own, other = answers[number], cluster.rows(query)
+        own, other = connection.execute(query).fetchall(), answers[number]
         # The order of query 11 has ties.
         own, other = (sorted(own), sorted(other)) if number == 11 else (own, other)
         assert len(own) == len(other), (number, len(own), len(other))
         for pair in zip(own, other):
             assert all(map(is_same, *pair)), (number, pair)
-    assert work_of(lake, connection) == idle, "NodeDB has read tables for Trino"
+    busy = work_of(lake, connection)
+    assert busy[0] != idle[0] and busy[1] > idle[1], "the counters do not show NodeDB's own queries"
     read = [sum(size for _, path, size in node.proxy.requests if ".parquet" in path) for node in cluster.workers]
     assert all(read), f"a worker has read no file: {read}"
     return f"{sum(map(bool, answers.values()))} of 22 answers have rows; the workers read {read[0] >> 20} and {read[1] >> 20} MB"

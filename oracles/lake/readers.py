@@ -8,6 +8,7 @@ import json
 import os
 import pathlib
 import shutil
+import subprocess
 import urllib.request
 
 import duckdb
@@ -104,10 +105,18 @@ class TrinoNode(Process):
         if not coordinator:
             settings["node-scheduler.include-coordinator"] = str(runs_tasks).lower()
         (folder / "etc/config.properties").write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+        # Other machines reach the catalog only with TLS, so Trino uses it here too.
+        certificate = f"{(server or lake.servers[-1]).data_dir}/tls/cert.pem"
+        keytool = [prefix / "bin/keytool", "-importcert", "-noprompt", "-file", certificate, "-storepass", "changeit"]
+        subprocess.run([*keytool, "-keystore", folder / "trusted.p12"], check=True, capture_output=True)
         command = [prefix / "bin/java", "-Xmx2G", "-XX:+UseG1GC", "-XX:TieredStopAtLevel=1", "-Duser.timezone=UTC"]
+        command += ["-Djavax.net.ssl.trustStore=trusted.p12", "-Djavax.net.ssl.trustStorePassword=changeit"]
         command += ["-Djdk.attach.allowAttachSelf=true", "-Dconfig=etc/config.properties", "-cp", f"{home}/lib/*"]
         environment = KEYS | {"AWS_REGION": REGION, "AWS_ENDPOINT_URL": f"http://127.0.0.1:{self.proxy.port}"}
-        environment |= {"NODEDB_CATALOG_URL": lake.catalog_url(server), "NODEDB_TOKEN": lake.token}
+        environment |= {
+            "NODEDB_CATALOG_URL": lake.catalog_url(server).replace("http:", "https:"),
+            "NODEDB_TOKEN": lake.token,
+        }
         self.launch([*map(os.fspath, command), "io.trino.server.TrinoServer"], environment, cwd=folder)
 
 

@@ -241,6 +241,7 @@ def refreshes(lake):
 
 
 def leader_kills(lake):
+    lake.store.takes_objects()
     nodes = cluster(lake, 10)
     lake.create_tablespace(lake.connect(leader_of(nodes)), in_bucket=True, keep="1 day")
     return run(lake, nodes, lambda: leader_of(nodes), *((5, 1) if lake.options.short else (25, 5)))

@@ -4,6 +4,7 @@ import functools
 import os
 import pathlib
 import re
+import threading
 
 from buckets.store import BUCKET, Store
 from buckets.trial import Trial, connect
@@ -14,9 +15,12 @@ class LazyStore:
 
     def __init__(self, program, stack):
         self._start = functools.cache(lambda: stack.enter_context(Store(program)))
+        # The proxy's threads may be the first users.
+        self._starting = threading.Lock()
 
     def __getattr__(self, name):
-        return getattr(self._start(), name)
+        with self._starting:
+            return getattr(self._start(), name)
 
 
 class Lake(Trial):

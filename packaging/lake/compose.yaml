@@ -4,7 +4,7 @@
 #   docker compose --file packaging/lake/compose.yaml up --build
 #
 # NodeDB has the ports 6432 (PostgreSQL), 6433 (native) and 6480 (HTTP) of 127.0.0.1, and Trino has 8080. Trino asks for
-# no password, and the services talk to each other without TLS. So this is for trying things out.
+# no password, and the bucket is reached without TLS. So this is for trying things out.
 
 name: nodedb-lake
 
@@ -32,7 +32,8 @@ services:
     secrets: [password]
     ulimits:
       nofile: 65536
-    ports: ['127.0.0.1:6432:6432', '127.0.0.1:6433:6433', '127.0.0.1:6480:6480']
+    # The last port is Trino's.
+    ports: ['127.0.0.1:6432:6432', '127.0.0.1:6433:6433', '127.0.0.1:6480:6480', '127.0.0.1:8080:8080']
     volumes: [nodedb:/var/lib/nodedb]
 
   # Creates the bucket, the tablespace "lake", and the role "trino" with a token.
@@ -60,8 +61,9 @@ services:
     user: root
     environment:
       <<: *bucket
-      NODEDB_CATALOG_URL: http://nodedb:6480/iceberg
-    ports: ['127.0.0.1:8080:8080']
+      NODEDB_CATALOG_URL: http://127.0.0.1:6480/iceberg
+    # NodeDB takes plain HTTP only from its own addresses. On other machines, Trino needs NodeDB's certificate.
+    network_mode: service:nodedb
     volumes: [./ndb.properties:/etc/trino/catalog/ndb.properties:ro, token:/run/nodedb:ro]
     depends_on:
       init:
