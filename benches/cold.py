@@ -106,7 +106,7 @@ def latency(lake):
 
 def commits(lake):
     """Two servers with the same table take short turns. On one, a cold query and a refresh wait for the store."""
-    sides, is_over = [], threading.Event()
+    sides, is_over, turns = [], threading.Event(), range(lake.options.turns)
     for in_bucket in False, True:
         server, connection = serve(lake, 2, in_bucket=in_bucket)
         series = Series(lake, connection, 3)
@@ -134,7 +134,7 @@ def commits(lake):
     for arguments in waiting:
         threading.Thread(target=repeat, args=arguments, daemon=True).start()
     for kind in "hangs", "drops connections":
-        plain, stopped = map(statistics.fmean, zip(*([seconds(side) for side in sides] for _ in range(1000))))
+        plain, stopped = map(statistics.fmean, zip(*([seconds(side) for side in sides] for _ in turns)))
         print(f"with a store that {kind}: {5 / stopped:.0f} commits a second, {plain / stopped:.1%} of the rate")
         lake.proxy.faults, lake.proxy.share = ["lost request"], 1
         lake.store.process.send_signal(signal.SIGCONT)
@@ -145,6 +145,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True, type=os.path.abspath)
     parser.add_argument("--rows", type=int, default=5_000_000)
+    parser.add_argument("--turns", type=int, default=1000, help="of five commits on each server")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--only", nargs="+", choices=parts, default=list(parts))
     options = parser.parse_args()
