@@ -30,6 +30,7 @@ mod ffi;
 mod flag;
 pub mod key_operation;
 pub mod latency;
+pub mod leaf_set;
 pub mod live;
 pub mod offload;
 pub mod op;

@@ -22,6 +22,7 @@ use nodedb_types::{
 use crate::budget::account::SharedCharge;
 use crate::event::EventBatch;
 use crate::expression::RowTest;
+use crate::leaf_set::{LeafChanges, LeafSet};
 use crate::offload::Delegate;
 
 /// A position in the total order of events: (commit timestamp, shard, LSN, part). A large commit is read from the log
@@ -47,7 +48,8 @@ impl EventPosition {
 /// A request to read committed changes back from the logs.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LogQuery {
-    pub collection: CollectionId,
+    /// In ascending order.
+    pub collections: Arc<[CollectionId]>,
     /// The position of the first event to read. `None` starts at the oldest event that the WAL retains.
     pub from: Option<EventPosition>,
     /// The commit timestamp at which the change stream begins. Earlier commits are not returned, even if the WAL still has
@@ -82,7 +84,7 @@ pub struct LogPage {
 /// Reads committed changes from all WALs, including those left by an earlier run with more cores. Calls block, so they
 /// run on a dedicated thread. An empty page does not mean the end: continue if it has a next position.
 pub trait EventLog {
-    /// Reads one page of a collection's committed changes from the WAL. Fails with 55000 if the WAL no longer goes back to
+    /// Reads one page of some collections' committed changes from the WAL. Fails with 55000 if the WAL no longer goes back to
     /// `query.from`. That error names the oldest available position. Fails with XX001 or 58030 if the WAL is unreadable.
     fn page(&mut self, query: &LogQuery) -> Result<LogPage>;
 }
@@ -102,7 +104,7 @@ pub struct StreamEvent {
     /// The kind of change: `insert`, `update` or `delete` for a row, and `truncate` or `reset` for a [`TableEvent`].
     pub op: &'static str,
     /// The row's key columns as a JSON object. For a table without a primary key, it is the hidden row id as a number.
-    /// `None` for a [`TableEvent`].
+    /// `None` for a [`TableEvent`], and where that id does not identify a row: in a partitioned or a cold table.
     pub key: Option<String>,
     /// The whole row before the change, as canonical JSON. `None` for an insert.
     pub before: Option<String>,
@@ -154,10 +156,12 @@ pub struct TableVersion {
     /// The first commit of this table version. The version ends where the next one begins.
     pub since: CommitTs,
     /// The table-wide event, such as a truncation, that began this version of the table. `None` at the beginning of the
-    /// stream.
+    /// stream, and after a change that has left the rows as they were.
     pub event: Option<TableEvent>,
-    /// The definition of the collection that held the rows during this version of the table.
+    /// The definition of the table during this version.
     pub collection: Arc<Collection>,
+    /// How the leaves of a partitioned table differ from those of the previous version.
+    pub leaf_changes: Arc<LeafChanges>,
     /// The columns that the change stream's reader sees in its events, as positions among the columns of `collection`.
     pub columns: Arc<[usize]>,
     /// The names of the document fields that the change stream's reader may not see. They are removed from the rows in its
@@ -174,6 +178,8 @@ pub struct StreamRequest {
     /// The history of the stream's table across schema changes, oldest version first. It is never empty. Events from before
     /// the first version are not read.
     pub versions: Vec<TableVersion>,
+    /// The collections that held the rows of the first version.
+    pub leaves: LeafSet,
     /// The change stream's retention: how many bytes of WAL are kept for its readers.
     pub retention_bytes: u64,
     /// The first commit to read, inclusive. `None` starts at the oldest commit that is retained.
@@ -202,12 +208,13 @@ pub trait StreamReader: Send + Sync {
 /// for new ones.
 #[derive(Clone, Debug)]
 pub enum FeedRequest {
-    /// Reads a page of a collection's events, from `from` up to but excluding `until`.
+    /// Reads a page of some collections' events, from `from` up to but excluding `until`.
     ///
     /// `until` must be greater than `from`, and must not exceed the commit clock's next timestamp. Fails with 55000 if the
     /// events are no longer in the log.
     Page {
-        collection: CollectionId,
+        /// In ascending order.
+        collections: Arc<[CollectionId]>,
         from: EventPosition,
         until: CommitTs,
     },

@@ -1,4 +1,4 @@
-//! Serves consumers: pages of a collection's events as they are stored, and waits for new ones.
+//! Serves consumers: pages of some collections' events as they are stored, and waits for new ones.
 //!
 //! Each request stands alone, so a consumer that is slow or paused holds nothing here.
 //!
@@ -7,6 +7,7 @@
 //! read from the log.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use futures::future::{Either, select};
 use nodedb_bridge::port::{EventPosition, FeedAnswer, FeedPage, FeedRequest, LogQuery};
@@ -28,13 +29,13 @@ pub async fn serve(shared: Rc<Shared>, request: FeedRequest, mut answer: FeedAns
     let work = std::pin::pin!(async {
         match request {
             FeedRequest::Page {
-                collection,
+                collections,
                 from,
                 until,
-            } => page(&shared, collection, from, until).await,
+            } => page(&shared, collections, from, until).await,
             FeedRequest::Wait { collections, from } => Ok(FeedPage {
                 batches: Vec::new(),
-                next: EventPosition::at(wait(&shared, &collections, from).await),
+                next: EventPosition::at(wait(&shared, collections, from).await),
             }),
         }
     });
@@ -48,7 +49,7 @@ pub async fn serve(shared: Rc<Shared>, request: FeedRequest, mut answer: FeedAns
 
 async fn page(
     shared: &Shared,
-    collection: CollectionId,
+    collections: Arc<[CollectionId]>,
     from: EventPosition,
     until: CommitTs,
 ) -> Result<FeedPage> {
@@ -59,12 +60,12 @@ async fn page(
         let next = shared
             .bus
             .borrow()
-            .next(collection, from, until, STREAM_PAGE_BYTES);
+            .next(&collections, from, until, STREAM_PAGE_BYTES);
         match next {
             Next::Wait if shared.drain() => {}
             Next::Wait => news.await,
             // Not limited to `until`, so that a gap is reported with its real end.
-            Next::Log { .. } => match shared.bus.borrow().next(collection, from, NO_END, 0) {
+            Next::Log { .. } => match shared.bus.borrow().next(&collections, from, NO_END, 0) {
                 Next::Log { before } => break before,
                 _ => unreachable!("the window has not moved"),
             },
@@ -75,7 +76,10 @@ async fn page(
             Next::Window(mut batches, mut next) => {
                 if next != EventPosition::at(next.commit_ts) {
                     let end = after(next.commit_ts);
-                    let rest = shared.bus.borrow().next(collection, next, end, usize::MAX);
+                    let rest = shared
+                        .bus
+                        .borrow()
+                        .next(&collections, next, end, usize::MAX);
                     if let Next::Window(rest, _) = rest {
                         batches.extend(rest);
                     }
@@ -94,7 +98,7 @@ async fn page(
         }
     };
     let query = LogQuery {
-        collection,
+        collections,
         from: Some(from),
         since: CommitTs(0),
         before,
@@ -117,18 +121,17 @@ async fn page(
 }
 
 /// Returns a timestamp below which the collections have no events from `begin` on.
-async fn wait(shared: &Shared, collections: &[CollectionId], begin: CommitTs) -> CommitTs {
+async fn wait(shared: &Shared, mut collections: Vec<CollectionId>, begin: CommitTs) -> CommitTs {
+    collections.sort_unstable();
     let mut from = begin;
     loop {
         let news = shared.news.notified();
         {
             let bus = shared.bus.borrow();
-            for collection in collections {
-                match bus.next(*collection, EventPosition::at(from), NO_END, 1) {
-                    Next::Wait => {}
-                    Next::Window(batches, _) if batches.is_empty() => {}
-                    Next::Window(..) | Next::Log { .. } => return from,
-                }
+            match bus.next(&collections, EventPosition::at(from), NO_END, 1) {
+                Next::Wait => {}
+                Next::Window(batches, _) if batches.is_empty() => {}
+                Next::Window(..) | Next::Log { .. } => return from,
             }
             from = from.max(bus.final_before());
         }

@@ -68,17 +68,23 @@ CREATE TABLE groups (grp INT PRIMARY KEY, name TEXT, is_open BOOL);
 CREATE TABLE log (n INT, line TEXT);
 CREATE TABLE series (at TIMESTAMPTZ NOT NULL, n INT, line TEXT) WITH (engine = 'timeseries');
 CREATE TABLE pairs (line TEXT PRIMARY KEY, n INT) WITH (engine = 'kv');
+CREATE TABLE parts (n INT, line TEXT) PARTITION BY LIST (n);
+CREATE TABLE parts_0 PARTITION OF parts FOR VALUES IN (0, 1);
+CREATE TABLE parts_2 (line TEXT, n INT);
+ALTER TABLE parts ATTACH PARTITION parts_2 FOR VALUES IN (2, 3);
+CREATE TABLE parts_rest PARTITION OF parts DEFAULT;
 CREATE COLLECTION docs;
 CREATE INDEX ON docs (n);
 CREATE TABLE accounts (id INT PRIMARY KEY, balance INT);
 INSERT INTO accounts SELECT n, 100 FROM generate_series(1, {ACCOUNTS}) n;
 INSERT INTO groups SELECT n, 'group ' || n, n % 2 = 0 FROM generate_series(0, {GROUPS - 1}) n;
 CREATE VIEW cheap WITH (security_invoker) AS {CHEAP} < 50;
-GRANT SELECT ON items, groups, log, series, pairs, docs, accounts, cheap TO ann, bob;
+GRANT SELECT ON items, groups, log, series, pairs, parts, docs, accounts, cheap TO ann, bob;
 ALTER TABLE items ENABLE ROW LEVEL SECURITY;
 CREATE POLICY own ON items TO ann USING (owner = current_user OR owner IS NULL);
 CREATE POLICY shared ON items TO bob USING (owner <> 'root' AND grp IN (SELECT grp FROM groups WHERE is_open))
 """
+OTHERS = ["log", "series", "pairs", "docs", "parts", "parts"]
 BALANCES = "SELECT id, balance FROM accounts"
 
 
@@ -172,7 +178,7 @@ class Draw(random.Random):
     def query(self):
         where, n = self.condition(), self.randrange(8)
         shown = self.choice(["id, note", "id, title, price, code", "grp", "id, price + grp, upper(body), score, note"])
-        other = self.choice(["log", "series", "pairs", "docs"])
+        other = self.choice(OTHERS)
         return self.choice(
             [
                 *[f"SELECT {shown} FROM items WHERE {where}"] * 9,
@@ -215,7 +221,7 @@ class Draw(random.Random):
         some = {column: item[column] for column in self.sample(sorted(item.keys() - {"owner", "note"}), 2)}
         changes = ", ".join(f"{column} = {value}" for column, value in self.choice([some, some, self.owner()]).items())
         insert = f"INSERT INTO items (id, {', '.join(item)}) VALUES ({key}, {', '.join(item.values())})"
-        other, line = self.choice(["log", "series", "pairs", "docs"]), f"'line {self.randrange(20)}'"
+        other, line = self.choice(OTHERS), f"'line {self.randrange(20)}'"
         time_column, time_value = ("at, ", "now(), ") if other == "series" else ("", "")
         source, target = self.sample(range(1, ACCOUNTS + 1), 2)
         return self.choice(
@@ -247,6 +253,11 @@ class Draw(random.Random):
                 f"ALTER POLICY own ON items USING (owner = current_user OR owner = 'bob' AND grp = {self.randrange(GROUPS)})",
                 f"CREATE OR REPLACE VIEW cheap WITH (security_invoker) AS {CHEAP} < {self.randrange(99)}",
                 "BEGIN; TRUNCATE series; INSERT INTO series VALUES (now(), 1, 'first'); COMMIT",
+                "DROP TABLE IF EXISTS parts_4; DELETE FROM parts WHERE n = 4;"
+                " CREATE TABLE parts_4 PARTITION OF parts FOR VALUES IN (4); INSERT INTO parts VALUES (4, 'first')",
+                "ALTER TABLE parts DETACH PARTITION parts_2; UPDATE parts_2 SET n = 5 - n;"
+                " ALTER TABLE parts ATTACH PARTITION parts_2 FOR VALUES IN (2, 3)",
+                "TRUNCATE parts_0",
                 "CHECKPOINT",
             ]
         )
@@ -391,6 +402,7 @@ class Run:
         self.sockets = {role: Socket(server, role) for role in ROLES}
         self.replaced = [self.subscribe() for _ in range(options.queries)]
         self.fixed = [self.sockets["ann"].subscribe(BALANCES), server_sent(server, BALANCES, "bob")]
+        self.fixed += [server_sent(server, f"SELECT n, line FROM parts WHERE n {own}", "ann") for own in ("= 2", "> 0")]
         self.fixed += [server_sent(server, self.draw.query(), role) for role in ROLES]
         for sql in [BALANCES, "SELECT id, grp, title FROM items WHERE grp < 4 ORDER BY grp, title, id LIMIT 20"]:
             self.fixed.append(in_shell(options.ndb, server, sql))

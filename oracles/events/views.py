@@ -8,6 +8,9 @@ round every view must have the rows that its query gives its owner.
 Some rows make expressions fail: in keys, conditions, joins and aggregates. A key may then be stale if it has a dead letter.
 The others are compared with two twins of the query, which put NULL and a number in place of each failure. In every third
 round these rows are corrected, and no letter may be left.
+
+One table is partitioned. Its partitions are created, attached, detached, dropped and moved to a tablespace meanwhile. A copy
+that follows its change stream must equal it too.
 """
 
 import argparse
@@ -24,6 +27,7 @@ import time
 import psycopg
 import psycopg.sql
 
+from events import partitions
 from testbed.server import Server
 
 TABLES = {
@@ -32,6 +36,7 @@ TABLES = {
     "c": ", PRIMARY KEY (id)) WITH (engine = 'document')",
     "d": ") WITH (engine = 'timeseries', time_column = 'at')",
     "e": ", PRIMARY KEY (id)) WITH (engine = 'columnar')",
+    "f": f", PRIMARY KEY (id)) PARTITION BY RANGE (id); {partitions.CREATE}",
 }
 COLUMNS = "id int, k int, g text, n numeric, f float8, m mood, p char(3), at timestamptz NOT NULL, x text, y int"
 POLICIES = ["k < 4", "g <> 'x'", "id % 3 > 0", "g = current_user OR k > 1", "true"]
@@ -87,7 +92,7 @@ def insert(rng, table, count):
 
 
 def write(rng):
-    table, kind = rng.choice(list(TABLES)), rng.random()
+    table, kind = rng.choice([*TABLES, "f"]), rng.random()
     where = rng.choice([f"id = {rng.randrange(40)}"] * 3 + [f"k = {rng.randrange(8)}", f"id % 9 = {rng.randrange(9)}"])
     if kind < 0.3:
         return insert(rng, table, rng.choice([1, 1, 3]))
@@ -235,6 +240,10 @@ def writer(server, statements, killed, problems):
                     connection.execute(statement)
                 except RETRIED:
                     connection.execute("ROLLBACK")
+                except psycopg.errors.ObjectNotInPrerequisiteState as error:
+                    if "cold" not in str(error):
+                        raise
+                    connection.execute("ROLLBACK")
                 except psycopg.DataError:
                     if "REFRESH" not in statement:
                         raise
@@ -333,14 +342,22 @@ def main():
     try:
         with connect(server) as connection:
             views = set_up(connection, rng, options.views)
+            connection.execute(f"CREATE TABLESPACE lake LOCATION 'file://{folder}/lake'")
+            copy = partitions.Copy(connection)
         for number in range(1, options.rounds + 1):
             paused = [name for name in views if rng.random() < 0.2]
             with connect(server) as connection:
                 for name in paused:
                     connection.execute(f"ALTER CONSUMER {name} PAUSE")
             work = [[transaction(rng) for _ in range(rng.choice([1, 2, 6]))] for _ in range(2)]
+            may_reset = False
             if rng.random() < 0.3:
                 work.append([rare_change(rng, views)])
+                may_reset = bool(re.match("(TRUNCATE|ALTER TABLE) f", work[-1][0]))
+            for _ in range(rng.choice([0, 1, 1, 2])):
+                statement, resets = partitions.change(rng, insert(rng, "f", 5))
+                work.append([statement])
+                may_reset |= resets
             killed = threading.Event()
             threads = [threading.Thread(target=writer, args=(server, own, killed, problems)) for own in work]
             for thread in threads:
@@ -356,11 +373,14 @@ def main():
                 server = start(1 + kills % 2)
             with connect(server) as connection:
                 is_corrected = number % 3 == 0
+                if is_corrected:
+                    partitions.move_back(connection)
                 for statement in corrections() if is_corrected else []:
                     connection.execute(statement)
                 for name in paused:
                     connection.execute(f"ALTER CONSUMER {name} RESUME")
                 problems += differences(connection, views, is_corrected, counts)
+                problems += copy.problems(connection, may_reset, counts)
             compared += len(views)
             if problems:
                 break

@@ -52,6 +52,7 @@ impl Definition {
             Change::MakeCollection(_)
             | Change::MakeSequence(_)
             | Change::FillCollection(_)
+            | Change::KeepRows(..)
             | Change::Redefine(_)
             | Change::MakeHidden(_)
             | Change::DropHidden(_)

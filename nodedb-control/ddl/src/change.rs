@@ -42,6 +42,7 @@ use super::object::{self, routine};
 use super::stop::Stop;
 use super::table::alter::revalidate_bodies;
 use super::table::readers::Readers;
+use super::table::rewrite::cold;
 use super::{cascade, namespace, sequence};
 use nodedb_dispatch::collect::{broken_off, unexpected};
 
@@ -308,6 +309,7 @@ impl DdlContext {
             .table(&name, |to| self.may_refer(to, &key.to_columns), stop)
             .await?;
         key_value::check_referred(&to)?;
+        to.refuse_cold("a referenced key")?;
         super::table::partition::referenced::lock_leaves(self, &to, key, stop).await
     }
 
@@ -410,6 +412,7 @@ pub(super) async fn delete_table(ddl: &DdlContext, name: &RelationName) -> Resul
     let Some(collection) = now.collection(name) else {
         return Ok(());
     };
+    Box::pin(crate::stream_history::record_dropped(ddl, collection)).await?;
     for owned in now.sequences_of(collection.id) {
         sequence::delete(ddl, &owned.definition.name).await?;
     }
@@ -528,6 +531,17 @@ pub(super) async fn build_and_fill(
 ) -> Result<Index> {
     let fitted = Box::pin(super::index::partial::fitted(ddl, collection, index));
     let mut index = stop.unless(fitted).await??;
+    if collection.is_cold() && index.unique.is_some() && target != Target::Hidden {
+        let unique = [Arc::new(index.clone())];
+        Box::pin(cold::inspect(
+            ddl,
+            collection,
+            &unique,
+            async |_, _| Ok(()),
+            stop,
+        ))
+        .await?;
+    }
     index.state = IndexState::WriteOnly;
     let job = index_job(&ddl.context, &index);
     let mut built = draw_and_build(ddl, collection, index, target, &job, stop).await;

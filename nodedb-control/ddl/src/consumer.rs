@@ -1,7 +1,7 @@
 //! Creates and deletes what a consumer has beside its definition: its row, its feeds and its dead letters.
 //!
 //! All of it is part of the schema change's transaction. A feed is created and dropped under the exclusive lock of its
-//! table, so no other statement tells the cores meanwhile whether that table emits events.
+//! table and of that table's partitions, so no other statement tells the cores meanwhile whether they emit events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use nodedb_transaction::catalog::consumer::{self, AT_COMMIT, Position};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::{Snapshot, stream_history, system};
 use nodedb_transaction::node::ids::Counter;
+use nodedb_transaction::node::ledger::LAKE_VERSION;
 use nodedb_transaction::persist::consumer::{Edit, Row, key, letter_keys};
 use nodedb_transaction::persist::cores::{emit_step, everywhere};
 use nodedb_transaction::persist::store;
@@ -23,6 +24,7 @@ use nodedb_types::{CollectionId, Failure, Result, RoleId, SqlState, StreamId, Va
 use super::attempt::Definition;
 use super::change::DdlContext;
 use super::stop::Stop;
+use super::stream_history::start_events;
 
 /// Rows that are deleted with one request.
 const ROWS_AT_A_TIME: usize = 1024;
@@ -58,7 +60,11 @@ pub async fn create(
     }
     for (index, table) in tables.iter().enumerate() {
         let table = ddl.lock_exclusive(*table, stop).await?;
-        table.refuse_partitioned("an async trigger, a webhook or an incremental view")?;
+        if table.is_partitioned() {
+            let feature = "an incremental view of a partitioned table";
+            ddl.require_cluster_version(LAKE_VERSION, feature)?;
+        }
+        stop.unless(lock_partitions(ddl, table.id)).await??;
         if table.name.is_temporary() {
             return Err(Failure::unsupported("a consumer of a temporary table"));
         }
@@ -76,21 +82,41 @@ pub async fn create(
             retention_bytes: STREAM_RETENTION_BYTES,
             options: Default::default(),
         });
-        let before = ddl.catalog().retention_of(table.id);
+        let before = ddl.catalog();
         ddl.note(Change::PutFeed {
             feed: feed.clone(),
-            undo: Some(emit_step(table.id, before)),
+            undo: Some(emit_step(table.id, before.retention_of(table.id))),
         });
         everywhere(
             worker,
             &emit_step(table.id, ddl.catalog().retention_of(table.id)),
         )
         .await?;
+        for partition in before.partitions(&table) {
+            start_events(ddl, &before, partition.id).await?;
+        }
         let row = store::row_write(system::STREAMS, &system::stream_row(&feed))?;
         ddl.write(system::STREAMS, vec![row]).await?;
     }
     let row = store::row_write(system::CONSUMERS, &Row::default().values(key(id)))?;
     ddl.write(system::CONSUMERS, vec![row]).await.map(drop)
+}
+
+/// Locks all partitions below a locked table.
+async fn lock_partitions(ddl: &DdlContext, table: CollectionId) -> Result<()> {
+    let mut locked = BTreeSet::from([table]);
+    loop {
+        // A partition may be replaced, or get partitions, during a wait.
+        let mut rest = ddl.catalog().tree_of(table);
+        rest.retain(|id| !locked.contains(id));
+        if rest.is_empty() {
+            return Ok(());
+        }
+        for id in rest {
+            table::take(&ddl.context, &ddl.command, id).await?;
+            locked.insert(id);
+        }
+    }
 }
 
 /// Sets the position from which a consumer reads events. If the consumer is processing a batch at that time, the batch
@@ -133,6 +159,7 @@ pub fn forget_dropped<'a>(
                 while let Some(table) = ddl.catalog().stream(&feed.name).map(|now| now.collection) {
                     ddl.lock(Definition::Table(table)).await?;
                     table::take(&ddl.context, &ddl.command, table).await?;
+                    lock_partitions(ddl, table).await?;
                     let now = ddl.catalog().stream(&feed.name).cloned();
                     if let Some(now) = now.filter(|now| now.collection == table) {
                         ddl.note(Change::DropFeed(now));

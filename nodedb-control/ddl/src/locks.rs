@@ -70,6 +70,22 @@ pub(super) fn streams_of(table: CollectionId) -> CollectionId {
     routine_name(&RelationName::new("change streams", table.0.to_string()))
 }
 
+/// Returns the id of the lock that is needed to add to the stream histories of a partitioned table. `table` is its first id.
+pub(super) fn stream_history(table: CollectionId) -> CollectionId {
+    routine_name(&RelationName::new("stream history", table.0.to_string()))
+}
+
+/// Like [`DdlContext::require_cluster_version`], for a statement that has no such context.
+pub(super) fn require_cluster_version(worker: &Worker, version: u16, feature: &str) -> Result<()> {
+    let cluster = worker.node.cluster();
+    if cluster.is_none_or(|own| own.replica.active_version() >= version) {
+        return Ok(());
+    }
+    let message = format!("{feature} needs cluster version {version}");
+    let failure = Failure::new(SqlState::ObjectNotInPrerequisiteState, message);
+    Err(failure.with_hint("Upgrade all nodes first."))
+}
+
 pub(super) fn role(id: RoleId) -> CollectionId {
     CollectionId(ROLES | id.0 & ID_MASK)
 }
@@ -173,15 +189,7 @@ impl DdlContext {
 
     /// Fails with 55000 while the cluster may have a node that lacks `version`, and so does not know `feature` (R8).
     pub(super) fn require_cluster_version(&self, version: u16, feature: &str) -> Result<()> {
-        let cluster = self.worker().node.cluster();
-        if cluster.is_none_or(|own| own.replica.active_version() >= version) {
-            return Ok(());
-        }
-        let message = format!("{feature} needs cluster version {version}");
-        Err(
-            Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-                .with_hint("Upgrade all nodes first."),
-        )
+        require_cluster_version(self.worker(), version, feature)
     }
 
     /// Keeps a role from being dropped until the transaction ends. Call it before giving the role an object or a privilege.

@@ -1,7 +1,8 @@
 //! `CREATE CHANGE STREAM` and `DROP CHANGE STREAM`, and what a stream's filter requires of its table.
 //!
 //! Streams are created and dropped outside of clients' transactions, by one commit of their rows. Both wait for
-//! transactions that change one of the tables, so such a transaction knows all streams of its table.
+//! transactions that change one of the tables or a partition of one. So such a transaction knows all streams
+//! that read its table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use nodedb_transaction::catalog::snapshot::SessionCatalog;
 use nodedb_transaction::catalog::stream::options_row;
 use nodedb_transaction::catalog::{Snapshot, system, type_use};
 use nodedb_transaction::node::ids::Counter;
-use nodedb_transaction::persist::cores::{emit_step, everywhere, sweep};
+use nodedb_transaction::node::ledger::LAKE_VERSION;
+use nodedb_transaction::persist::cores::{emit_step, everywhere, reset_events};
 use nodedb_transaction::persist::{ids, store};
 use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{StatementContext, Transaction};
@@ -60,20 +62,25 @@ async fn lock(
     let command =
         Transaction::new(&context.worker, Isolation::ReadCommitted).command(context.lock_timeouts);
     context.command = Some(command.clone());
+    let with_partitions = |now: Arc<Snapshot>| {
+        let tables = find(&now);
+        let trees = BTreeSet::from_iter(tables.iter().flat_map(|id| now.tree_of(*id)));
+        (tables, trees)
+    };
     loop {
-        let tables = find(&catalog.load());
+        let (tables, trees) = with_partitions(catalog.load());
         // Also before the locks, so that a role without rights cannot block others.
         check_owns(by, &tables)?;
         let all = async {
             table::take(&context, &command, locks::stream_name(name)).await?;
-            for id in BTreeSet::from_iter(&tables) {
+            for id in &trees {
                 table::share(&context, *id).await?;
                 table::take(&context, &command, locks::streams_of(*id)).await?;
             }
             check_owns(by, &tables)
         };
         stop.unless(all).await??;
-        if find(&catalog.load()) == tables {
+        if with_partitions(catalog.load()) == (tables.clone(), trees) {
             return Ok(Locks {
                 tables,
                 holder: context,
@@ -133,7 +140,6 @@ fn shape(
     written: &StreamTable,
     options: &mut StreamOptions,
 ) -> Result<()> {
-    table.refuse_partitioned("a change stream")?;
     if !written.columns.is_empty() {
         let position = |name| {
             let name = fold(name)?;
@@ -223,6 +229,10 @@ fn define(by: &By, now: &Arc<Snapshot>, new: &NewStream, held: &Locks) -> Result
         if table.name.is_temporary() {
             return Err(Failure::unsupported("a change stream of a temporary table"));
         }
+        if table.is_partitioned() {
+            let feature = "a change stream of a partitioned table";
+            locks::require_cluster_version(&by.context.worker, LAKE_VERSION, feature)?;
+        }
         if streams.iter().any(|stream| stream.collection == table.id) {
             let message = format!("table \"{name}\" is named more than once");
             return Err(Failure::new(SqlState::DuplicateObject, message));
@@ -308,11 +318,7 @@ pub fn create<'a>(
         super::quota::check(&by.context, now.clone(), Arc::new(after), &changes).await?;
         if let Err(failure) = start(by, &now, &mut streams).await {
             for stream in &streams {
-                sweep(
-                    worker,
-                    emit_step(stream.collection, now.retention_of(stream.collection)),
-                )
-                .await;
+                reset_events(worker, &now, stream.collection).await;
             }
             return Err(failure);
         }
@@ -331,10 +337,10 @@ async fn start(by: &By, now: &Snapshot, streams: &mut [Stream]) -> Result<()> {
     let drawn = ids::draw(worker, Counter::Stream, count).await?;
     let first = drawn.first;
     for stream in streams.iter() {
-        let bytes = now
-            .retention_of(stream.collection)
-            .max(Some(stream.retention_bytes));
-        everywhere(worker, &emit_step(stream.collection, bytes)).await?;
+        for id in now.tree_of(stream.collection) {
+            let bytes = now.retention_of(id).max(Some(stream.retention_bytes));
+            everywhere(worker, &emit_step(id, bytes)).await?;
+        }
     }
     // From here on every commit of every core is logged with what the stream shows of it.
     let (created, mut rows) = (worker.node.clock.next(), Vec::new());
@@ -409,11 +415,7 @@ pub fn drop<'a>(
         let next = without(Snapshot::clone(&now));
         worker.node.catalogs.change(&worker.catalog, without);
         for one in &all {
-            sweep(
-                worker,
-                emit_step(one.table.id, next.retention_of(one.table.id)),
-            )
-            .await;
+            reset_events(worker, &next, one.table.id).await;
             stream_history::delete(worker, one.stream.id, &now.history(one.stream.id)).await;
         }
         Ok(Outcome::Done)

@@ -287,6 +287,7 @@ async fn create(
     };
     subject.change(ddl, put).await?;
     if definition.is_async && !was_async {
+        subject.table.refuse_partitioned("an async trigger")?;
         consumer::create(ddl, id, &[subject.table.id], Start::AfterCommit, stop).await?;
     }
     Ok(())

@@ -8,6 +8,7 @@
 //! an ordered index. Other queries go to the relational executor, whose scans are planned here too
 //! ([`scan`]).
 
+pub(crate) mod buckets;
 mod calls;
 pub(crate) mod deferred;
 pub mod earlier_rows;
@@ -165,7 +166,7 @@ pub(crate) fn expand_partitions(rel: &mut Rel, given: &Given<'_>) -> Result<()> 
 }
 
 /// Like [`fill_in`], but leaves partitioned tables as they are. Returns whether the query reads one.
-fn fill_in_values(query: &mut Query, given: &Given<'_>) -> Result<bool> {
+pub(crate) fn fill_in_values(query: &mut Query, given: &Given<'_>) -> Result<bool> {
     query.rel.prune();
     if !given.environment.written.is_empty() {
         earlier_rows::fill_in(&mut query.rel, &given.environment.written)?;
@@ -428,10 +429,12 @@ impl Chain {
     }
 }
 
-/// Whether partitions must be expanded, or a row policy evaluated, before the cores can run a scan.
+/// Whether the scan reads files, or partitions must be expanded or a row policy evaluated before the cores can run it.
 fn needs_executor(scan: &Scan) -> bool {
     let mut scores = scan.extras.iter().filter(|own| own.is_score());
-    scan.collection.is_partitioned() || scores.any(|own| !text::is_countable(scan, own))
+    scan.collection.is_partitioned()
+        || scan.collection.is_cold()
+        || scores.any(|own| !text::is_countable(scan, own))
 }
 
 fn is_deferred(e: &Expr) -> bool {
@@ -624,7 +627,7 @@ pub fn keys_of(
     scan: &Scan,
     mut conjuncts: Vec<Expr>,
 ) -> Result<Option<(Vec<Box<[u8]>>, Vec<Expr>)>> {
-    if !scan.collection.has_key() {
+    if !scan.collection.has_key() || scan.collection.is_cold() {
         return Ok(None);
     }
     let path = Conditions::on_key(scan, &conjuncts).path(Tree::key(scan))?;

@@ -57,6 +57,9 @@ const PAUSE_MS: u64 = 10;
 /// The frames of a transaction's Prepare records in one shard.
 type Frames = Rc<[(ChainId, Position)]>;
 
+/// Row changes, each with its collection.
+type Effects = Vec<(CollectionId, RowEffect)>;
+
 /// The settings for reading change events back from the WAL files.
 #[derive(Clone, Debug)]
 pub struct EventLogConfig {
@@ -84,9 +87,9 @@ pub struct LogReader {
     frames: VecDeque<(ChainId, Rc<Frame>)>,
 }
 
-/// Where one reader of a collection has come to.
+/// Where one reader has come to.
 struct Cursor {
-    collection: CollectionId,
+    collections: Arc<[CollectionId]>,
     since: CommitTs,
     /// The next event to be given.
     next: EventPosition,
@@ -102,7 +105,7 @@ struct Cursor {
 
 /// Changes of one commit in one shard, or where they are.
 enum LoggedCommit {
-    Rows(RecordHeader, Vec<RowEffect>),
+    Rows(RecordHeader, Effects),
     /// One of the frames of a Prepare, whose rows are still to be read.
     Prepared(RecordHeader, Frames, usize),
 }
@@ -186,13 +189,13 @@ impl LogReader {
     /// The reader's cursor, or one that begins there.
     fn cursor(&mut self, query: &LogQuery, start: EventPosition) -> Cursor {
         let is_of = |c: &Cursor| {
-            c.next == start && c.collection == query.collection && c.since == query.since
+            c.next == start && c.collections == query.collections && c.since == query.since
         };
         let known = self.cursors.iter().position(is_of);
         known
             .and_then(|at| self.cursors.remove(at))
             .unwrap_or_else(|| Cursor {
-                collection: query.collection,
+                collections: query.collections.clone(),
                 since: query.since,
                 next: start,
                 read_to: BTreeMap::new(),
@@ -205,7 +208,9 @@ impl LogReader {
     /// Puts a cursor back, and forgets those used longest ago while they hold too much.
     fn keep(&mut self, cursor: Cursor) {
         self.cursors.push_back(cursor);
-        let cost = |c: &Cursor| c.bytes + size_of::<Cursor>() + c.read_to.len() * 64;
+        let cost = |c: &Cursor| {
+            c.bytes + size_of::<Cursor>() + c.read_to.len() * 64 + size_of_val(&*c.collections)
+        };
         let mut total: usize = self.cursors.iter().map(cost).sum();
         while total > CURSOR_BYTES_MAX {
             let Some(gone) = self.cursors.pop_front() else {
@@ -287,9 +292,9 @@ impl LogReader {
                 }
             };
             if !effects.is_empty() {
-                given += effects.iter().map(RowEffect::encoded_bytes).sum::<usize>();
+                given += encoded_bytes(&effects);
                 page.batches
-                    .push(batch(query, &header, position.part, effects, memory));
+                    .push(batch(&header, position.part, effects, memory));
             }
         }
         // What lies above the mark may have others before it that were not read.
@@ -305,17 +310,17 @@ impl LogReader {
         &mut self,
         prepared: &mut Prepared<'_>,
         waited_ms: u64,
-    ) -> Result<Option<(Vec<RowEffect>, SharedCharge)>> {
+    ) -> Result<Option<(Effects, SharedCharge)>> {
         let frame = self
             .prepared_frame(prepared, prepared.frames.len() - 1)
             .await?;
         let (mut effects, mut large, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (number, mut fields) in prepared.records(&frame)?.into_iter().enumerate() {
+        for (number, (id, mut fields)) in prepared.records(&frame)?.into_iter().enumerate() {
             if Piece::read(fields)?.is_some() {
                 continue;
             }
-            effects.extend(effect::decode(&mut fields)?);
-            if let Some(effect) = effects.last().filter(|effect| effect.is_large()) {
+            effects.extend(effects_of(id, &mut fields)?);
+            if let Some((_, effect)) = effects.last().filter(|(_, effect)| effect.is_large()) {
                 bytes += large_bytes(&effect.after)?
                     + effect.before.as_deref().map_or(Ok(0), large_bytes)?;
                 large.push((effects.len() - 1, number));
@@ -337,7 +342,7 @@ impl LogReader {
             charged => charged?,
         }
         for (at, number) in large {
-            self.complete(prepared, number, &mut effects[at]).await?;
+            self.complete(prepared, number, &mut effects[at].1).await?;
         }
         Ok(Some((effects, charge.into())))
     }
@@ -356,7 +361,7 @@ impl LogReader {
             let frame = self.prepared_frame(prepared, at).await?;
             let mut records = prepared.records(&frame)?;
             records.truncate(end.take().unwrap_or(usize::MAX));
-            for fields in records.into_iter().rev() {
+            for (_, fields) in records.into_iter().rev() {
                 let piece = Piece::read(fields)?
                     .ok_or_else(|| malformed("a large row without its values"))?;
                 match before.as_mut().filter(|_| piece.is_before) {
@@ -400,7 +405,10 @@ impl LogReader {
                 if ts < cursor.since.max(cursor.next.commit_ts) {
                     continue;
                 }
-                for (part, one) in changes(&record, cursor.collection)?.into_iter().enumerate() {
+                for (part, one) in changes(&record, &cursor.collections)?
+                    .into_iter()
+                    .enumerate()
+                {
                     let position = EventPosition {
                         commit_ts: ts,
                         shard: record.header.shard,
@@ -482,18 +490,27 @@ impl LoggedCommit {
     /// Bytes of its rows.
     fn bytes(&self) -> usize {
         match self {
-            LoggedCommit::Rows(_, effects) => effects.iter().map(RowEffect::encoded_bytes).sum(),
+            LoggedCommit::Rows(_, effects) => encoded_bytes(effects),
             LoggedCommit::Prepared(..) => PREPARED_BYTES,
         }
     }
+}
+
+fn encoded_bytes(effects: &Effects) -> usize {
+    effects.iter().map(|(_, own)| own.encoded_bytes()).sum()
+}
+
+fn effects_of(collection: CollectionId, fields: &mut Fields<'_>) -> Result<Effects> {
+    let effects = effect::decode(fields)?.into_iter();
+    Ok(effects.map(|effect| (collection, effect)).collect())
 }
 
 fn frame_bytes(frame: &Frame) -> u64 {
     u64::from(frame.end().offset() - frame.position().offset())
 }
 
-/// What a record says of the collection; parts are counted from 0.
-fn changes(record: &Record<'_>, collection: CollectionId) -> Result<Vec<LoggedCommit>> {
+/// What a record says of the collections; parts are counted from 0.
+fn changes(record: &Record<'_>, collections: &[CollectionId]) -> Result<Vec<LoggedCommit>> {
     let header = record.header;
     if header.kind == RecordKind::Decided {
         let prepared = PreparedAt::decode(header.shard, record.payload)?;
@@ -501,11 +518,10 @@ fn changes(record: &Record<'_>, collection: CollectionId) -> Result<Vec<LoggedCo
         let found = |at| LoggedCommit::Prepared(header, frames.clone(), at);
         return Ok((0..frames.len()).map(found).collect());
     }
-    if header.collection != collection {
+    if collections.binary_search(&header.collection).is_err() {
         return Ok(Vec::new());
     }
-    let mut fields = Fields::new(record.payload);
-    let effects = effect::decode(&mut fields)?;
+    let effects = effects_of(header.collection, &mut Fields::new(record.payload))?;
     Ok(vec![LoggedCommit::Rows(header, effects)])
 }
 
@@ -519,34 +535,30 @@ struct Prepared<'a> {
 }
 
 impl Prepared<'_> {
-    /// The records of a frame that are of the transaction, shard and collection, each from behind its participants.
-    fn records<'f>(&self, frame: &'f Frame) -> Result<Vec<Fields<'f>>> {
+    /// The records of a frame that are of the transaction, shard and collections, each from behind its participants.
+    fn records<'f>(&self, frame: &'f Frame) -> Result<Vec<(CollectionId, Fields<'f>)>> {
         let mut records = Vec::new();
         for record in frame.records() {
             let header = &record.header;
             if header.kind == RecordKind::Prepare
                 && header.txn == self.outcome.txn
                 && header.shard == self.outcome.shard
-                && header.collection == self.query.collection
+                && (self.query.collections)
+                    .binary_search(&header.collection)
+                    .is_ok()
             {
                 let mut fields = Fields::new(record.payload);
                 participants(&mut fields)?;
-                records.push(fields);
+                records.push((header.collection, fields));
             }
         }
         Ok(records)
     }
 }
 
-fn batch(
-    query: &LogQuery,
-    header: &RecordHeader,
-    part: u32,
-    effects: Vec<RowEffect>,
-    memory: SharedCharge,
-) -> EventBatch {
-    let event = |effect: RowEffect| WriteEvent {
-        collection: query.collection,
+fn batch(header: &RecordHeader, part: u32, effects: Effects, memory: SharedCharge) -> EventBatch {
+    let event = |(collection, effect): (CollectionId, RowEffect)| WriteEvent {
+        collection,
         surrogate: effect.surrogate,
         birth: effect.birth.unwrap_or(header.commit_ts),
         op: effect.op,

@@ -127,11 +127,11 @@ impl Bus {
         self.mark() > self.final_before || self.ends.events.iter().any(|ring| !ring.is_empty())
     }
 
-    /// Looks for the next events of `collection`, starting at the position `from` and stopping before the commit `before`.
+    /// Looks for the next events of the sorted `collections`, from the position `from` to just before the commit `before`.
     /// Returns the events if they are in memory. Otherwise it tells the reader to read them from the WAL, or to wait.
     pub fn next(
         &self,
-        collection: CollectionId,
+        collections: &[CollectionId],
         from: EventPosition,
         before: CommitTs,
         bytes_max: usize,
@@ -144,7 +144,7 @@ impl Bus {
             let before = before.min(self.window.start());
             return Next::Log { before };
         }
-        let (batches, next) = self.window.read(collection, from, before, bytes_max);
+        let (batches, next) = self.window.read(collections, from, before, bytes_max);
         Next::Window(batches, next.unwrap_or(EventPosition::at(before)))
     }
 

@@ -69,15 +69,15 @@ impl Window {
         self.batches.range(at..).map(|batch| &**batch)
     }
 
-    /// Reads the event batches that change `collection`, starting at the position `from` and stopping before the commit
-    /// `before`. It reads at most about `bytes_max` bytes. Also returns the position at which to continue, or `None` if
-    /// there are no more batches.
+    /// Reads the event batches that change one of the sorted `collections`, starting at the position `from` and stopping
+    /// before the commit `before`. It reads at most about `bytes_max` bytes. Also returns the position at which to
+    /// continue, or `None` if there are no more batches.
     ///
     /// If a batch is split into parts, the read never stops between them. The reader might continue from the WAL, where the
     /// parts are numbered differently.
     pub fn read(
         &self,
-        collection: CollectionId,
+        collections: &[CollectionId],
         from: EventPosition,
         before: CommitTs,
         bytes_max: usize,
@@ -92,7 +92,8 @@ impl Window {
             if bytes >= bytes_max && batch.part == 0 {
                 return (found, Some(position(batch)));
             }
-            if batch.events.iter().any(|e| e.collection == collection) {
+            let is_wanted = |id| collections.binary_search(id).is_ok();
+            if batch.events.iter().any(|e| is_wanted(&e.collection)) {
                 bytes += batch_bytes(batch);
                 found.push(batch.clone());
             }
@@ -133,7 +134,7 @@ mod tests {
             let mut at = EventPosition::at(CommitTs(1));
             let mut seen = Vec::new();
             loop {
-                let (found, next) = window.read(of, at, CommitTs(9), 1);
+                let (found, next) = window.read(&[of], at, CommitTs(9), 1);
                 seen.extend(found.iter().map(|b| b.commit_ts.0));
                 match next {
                     Some(next) => at = next,

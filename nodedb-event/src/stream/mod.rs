@@ -8,8 +8,8 @@
 //! stalls while others wait for a permit, it discards the unsent events and reads them again later. Waiting for new
 //! commits needs no permit.
 //!
-//! The request lists the versions of the table. Each is read from its own collection, with its own columns, and begins
-//! with its `truncate` or `reset` event. These events are not in the WAL.
+//! The request lists the versions of the table. Each is read from its own collections, with its own columns, and may
+//! begin with a `truncate` or `reset` event. These events are not in the WAL.
 //!
 //! The event plane's thread never evaluates a user's expression (B2). Events that a filter or a row policy must test are
 //! rendered on an offload thread, within the reader's share of threads and memory. That work ends with the reader.
@@ -27,7 +27,7 @@ use nodedb_bridge::port::{
     EventPosition, LogQuery, ReaderGone, StreamEvent, StreamRequest, StreamSender, TableVersion,
 };
 use nodedb_types::limits::{STREAM_LOG_PAGE_BYTES, STREAM_PAGE_BYTES};
-use nodedb_types::{CommitTs, Result};
+use nodedb_types::{CollectionId, CommitTs, Result};
 
 use crate::bus::{Next, position};
 use crate::log::LogPermit;
@@ -103,6 +103,8 @@ struct Reader<'a> {
     versions: &'a [TableVersion],
     /// For the version that is being read.
     render: Arc<Render>,
+    /// The ids of its leaves.
+    collections: Arc<[CollectionId]>,
     /// The event with which that version begins, until it is sent or skipped.
     table_event: Option<StreamEvent>,
     retention_bytes: u64,
@@ -133,7 +135,8 @@ impl<'a> Reader<'a> {
             shared,
             account: &request.delegate.account,
             versions: &request.versions,
-            render: Arc::new(Render::new(version)),
+            render: Arc::new(Render::new(version, request.leaves.clone())),
+            collections: request.leaves.ids(),
             table_event: render::table_event(version),
             retention_bytes: request.retention_bytes,
             first,
@@ -167,12 +170,12 @@ impl<'a> Reader<'a> {
         self.seek(from.commit_ts);
         // Taken before the look, so that news in between is not missed.
         let news = self.shared.news.notified();
-        let (collection, until) = (self.versions[0].collection.id, self.until());
+        let (collections, until) = (&self.collections, self.until());
         let next = {
             let bus = self.shared.bus.borrow();
-            match bus.next(collection, from, until, STREAM_PAGE_BYTES) {
+            match bus.next(collections, from, until, STREAM_PAGE_BYTES) {
                 // The log tells what is kept only up to `before`, so that spans all versions.
-                Next::Log { .. } => bus.next(collection, from, self.before, STREAM_PAGE_BYTES),
+                Next::Log { .. } => bus.next(collections, from, self.before, STREAM_PAGE_BYTES),
                 next => next,
             }
         };
@@ -218,9 +221,13 @@ impl<'a> Reader<'a> {
     fn seek(&mut self, commit_ts: CommitTs) {
         let passed = self.versions[1..].partition_point(|next| next.since <= commit_ts);
         if passed > 0 {
-            self.versions = &self.versions[passed..];
+            let mut leaves = self.render.leaves.clone();
+            for next in &self.versions[1..=passed] {
+                leaves = leaves.after(&next.leaf_changes, &next.collection);
+            }
+            (self.versions, self.collections) = (&self.versions[passed..], leaves.ids());
             let version = &self.versions[0];
-            self.render = Arc::new(Render::new(version));
+            self.render = Arc::new(Render::new(version, leaves));
             self.table_event = render::table_event(version);
             self.first = self.first.max(version.since);
         }
@@ -236,7 +243,7 @@ impl<'a> Reader<'a> {
 
     fn query(&self, before: CommitTs) -> LogQuery {
         LogQuery {
-            collection: self.versions[0].collection.id,
+            collections: self.collections.clone(),
             from: self.at,
             since: self.first,
             before,
@@ -270,7 +277,7 @@ impl<'a> Reader<'a> {
                 continue;
             };
             *next += 1;
-            if event.collection == self.versions[0].collection.id {
+            if self.collections.binary_search(&event.collection).is_ok() {
                 let place = position(batch);
                 if self.taken.0 != place {
                     (self.taken, self.passed) = ((place, 0), 0);

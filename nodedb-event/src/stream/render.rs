@@ -6,10 +6,13 @@ use nodedb_bridge::budget::account::{Charge, SharedCharge};
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::event::{EventBatch, EventOp, WriteEvent};
 use nodedb_bridge::expression::RowTest;
+use nodedb_bridge::leaf_set::LeafSet;
 use nodedb_bridge::offload::Delegate;
 use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_types::row::RowView;
-use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, budget, json, key};
+use nodedb_types::{
+    ActorId, Collection, DataType, Failure, Result, SqlState, Value, budget, json, key,
+};
 
 use super::filter;
 
@@ -63,7 +66,8 @@ impl Piece {
 
     /// Renders the changes as stream events, leaving out those that the reader may not see. The events of an end user
     /// count as that user's memory until they are dropped (B2), so the call can fail with 53200.
-    pub async fn events(self, delegate: &Delegate) -> Result<Vec<StreamEvent>> {
+    pub async fn events(mut self, delegate: &Delegate) -> Result<Vec<StreamEvent>> {
+        self.convert()?;
         let mut events = self.visible_events(delegate).await?;
         if matches!(delegate.account.claimant(), Claimant::Subject(..)) {
             let texts = events.iter().flat_map(|own| [&own.before, &own.after]);
@@ -75,6 +79,24 @@ impl Piece {
                 .for_each(|own| own.memory = charge.clone());
         }
         Ok(events)
+    }
+
+    /// Gives the rows of partitions the layout of their table.
+    fn convert(&mut self) -> Result<()> {
+        let table = &self.render.table;
+        for (batch, at, _) in self.changes.iter_mut().filter(|_| table.is_partitioned()) {
+            let event = &batch.events[*at];
+            let leaf = self.render.leaves.get(event.collection);
+            if let Some(leaf) = leaf.filter(|leaf| !leaf.has_layout_of(table)) {
+                let converted = EventBatch {
+                    events: vec![leaf.converted(table, event)?],
+                    memory: batch.memory.clone(),
+                    ..**batch
+                };
+                (*batch, *at) = (Arc::new(converted), 0);
+            }
+        }
+        Ok(())
     }
 
     async fn visible_events(self, delegate: &Delegate) -> Result<Vec<StreamEvent>> {
@@ -131,6 +153,8 @@ impl Piece {
 
 /// Converts a table's row changes into change stream events. It is valid for one version of the table's definition.
 pub struct Render {
+    table: Arc<Collection>,
+    pub leaves: LeafSet,
     names: Vec<String>,
     /// What the names and their punctuation add to the text of a row.
     name_bytes: usize,
@@ -145,9 +169,11 @@ pub struct Render {
 }
 
 impl Render {
-    pub fn new(version: &TableVersion) -> Render {
+    pub fn new(version: &TableVersion, leaves: LeafSet) -> Render {
         let collection = &version.collection;
         Render {
+            table: collection.clone(),
+            leaves,
             names: collection.columns.iter().map(|c| c.name.clone()).collect(),
             name_bytes: collection.columns.iter().map(|c| c.name.len() + 6).sum(),
             shown: version.columns.clone(),
@@ -181,6 +207,8 @@ impl Render {
             (_, Some(_), None) => EventOp::Delete,
             (_, Some(_), Some(_)) => EventOp::Update,
         };
+        // Each partition has its own hidden ids, or even its own key.
+        let has_key = self.table.has_key() || !self.table.is_partitioned();
         Ok(Some(StreamEvent {
             commit_ts: event.commit_ts,
             ordinal,
@@ -189,7 +217,7 @@ impl Render {
                 EventOp::Update => "update",
                 EventOp::Delete => "delete",
             },
-            key: Some(self.key(event)?),
+            key: has_key.then(|| self.key(event)).transpose()?,
             before,
             after,
             actor: event.actor,

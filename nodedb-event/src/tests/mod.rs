@@ -68,20 +68,20 @@ fn only_what_no_core_can_come_before_is_shown() {
     assert!(bus.final_before() <= slow);
     let from = EventPosition::at(CommitTs(1));
     let end = CommitTs(u64::MAX);
-    match bus.next(COLLECTION, from, end, 1 << 20) {
+    match bus.next(&[COLLECTION], from, end, 1 << 20) {
         Next::Window(batches, _) => assert!(batches.is_empty()),
         Next::Wait => {}
         other => panic!("{other:?}"),
     }
     node.finish(1, slow, vec![insert(slow, 2)]);
     assert!(bus.has_news() && bus.drain() && !bus.has_news());
-    let Next::Window(batches, next) = bus.next(COLLECTION, from, end, 1 << 20) else {
+    let Next::Window(batches, next) = bus.next(&[COLLECTION], from, end, 1 << 20) else {
         panic!("it is in the window");
     };
     let order: Vec<_> = batches.iter().map(|b| b.commit_ts).collect();
     assert_eq!(order, [slow, fast]);
     assert_eq!(next, EventPosition::at(bus.final_before()));
-    assert!(matches!(bus.next(COLLECTION, next, end, 1), Next::Wait));
+    assert!(matches!(bus.next(&[COLLECTION], next, end, 1), Next::Wait));
 }
 
 #[test]
@@ -142,11 +142,11 @@ fn memory_is_bounded_and_a_slow_reader_misses_nothing() {
         bus.drain();
     }
     let from = EventPosition::at(first);
-    let Next::Log { before } = bus.next(COLLECTION, from, CommitTs(u64::MAX), 1 << 20) else {
+    let Next::Log { before } = bus.next(&[COLLECTION], from, CommitTs(u64::MAX), 1 << 20) else {
         panic!("the window has moved on");
     };
     let (from, end) = (EventPosition::at(before), CommitTs(u64::MAX));
-    let Next::Window(batches, _) = bus.next(COLLECTION, from, end, 1 << 20) else {
+    let Next::Window(batches, _) = bus.next(&[COLLECTION], from, end, 1 << 20) else {
         panic!("the window begins there");
     };
     assert!(batches.len() < 20 && !batches.is_empty());
@@ -162,7 +162,7 @@ fn memory_is_bounded_and_a_slow_reader_misses_nothing() {
     assert!(bus.final_before() > final_before && bus.final_before() > newest);
     let from = EventPosition::at(final_before);
     assert!(matches!(
-        bus.next(COLLECTION, from, end, 1),
+        bus.next(&[COLLECTION], from, end, 1),
         Next::Log { .. }
     ));
 }

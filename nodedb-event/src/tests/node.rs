@@ -276,12 +276,14 @@ pub fn request(since: Option<u64>, follow: bool) -> StreamRequest {
         since: CommitTs(1),
         event: None,
         collection: collection(),
+        leaf_changes: Arc::default(),
         columns: [0, 1].into(),
         hidden_fields: Arc::default(),
         seen: None,
     };
     StreamRequest {
         versions: vec![version],
+        leaves: nodedb_bridge::leaf_set::LeafSet::only(COLLECTION),
         retention_bytes: 1 << 30,
         since: since.map(CommitTs),
         follow,

@@ -305,7 +305,7 @@ impl Server {
     /// The events of a collection in the WAL.
     pub fn events(&self, collection: CollectionId, before: CommitTs) -> Vec<WriteEvent> {
         let mut query = LogQuery {
-            collection,
+            collections: [collection].into(),
             from: None,
             since: CommitTs(0),
             before,

@@ -17,7 +17,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
         "clock cron examined expression ffi flag key_operation latency outbound reloadable report schedule set_aside space \
-         upcall budget runtime op threads trace wake event live offload plan port reply request wiring",
+         upcall budget runtime op threads trace wake event leaf_set live offload plan port reply request wiring",
     ),
     (
         "nodedb-cli",
@@ -64,7 +64,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-control/files",
-        "location bucket text format parquet remote output npy table",
+        "location bucket text format parquet remote output npy table file_set iceberg lake",
     ),
     (
         "bindings/ffi",
@@ -91,7 +91,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-server",
         "data_dir verify local_models planted time bucket backup log_report log processors config certificate jobs memory \
-         unix_socket reserve sockets temporary traces postgres_settings reload process planes cluster salvage embedded node",
+         lake unix_socket reserve sockets temporary traces postgres_settings reload process planes cluster salvage embedded node",
     ),
     (
         "nodedb-event/services",

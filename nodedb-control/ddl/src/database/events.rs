@@ -222,7 +222,10 @@ impl<'a> Events<'a> {
     async fn copy_stream(&self, old: &Stream, table: CollectionId) -> Result<()> {
         let ddl = self.ddl;
         let bytes = self.template.retention_of(old.collection);
-        everywhere(ddl.worker(), &emit_step(table, bytes)).await?;
+        for id in ddl.catalog().tree_of(table) {
+            let bytes = bytes.max(ddl.catalog().retention_of(id));
+            everywhere(ddl.worker(), &emit_step(id, bytes)).await?;
+        }
         let mut new = Stream {
             id: self.stream(old.id),
             collection: table,

@@ -100,6 +100,7 @@ pub async fn add(
         changed = Collection::clone(ddl.catalog().require(table)?);
     }
     pay_for_backfill(ddl, table, name).await?;
+    changed.refuse_partitioned("an embedding")?;
     let table = changed.id;
     changed.properties.embeddings.push(embedding);
     ddl.replace(changed).await?;

@@ -13,17 +13,20 @@ use nodedb_sql::sql;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::consumer::Position;
 use nodedb_transaction::catalog::snapshot::SessionCatalog;
+use nodedb_transaction::catalog::stream_history::ANY_STREAM;
 use nodedb_transaction::catalog::system::CONSUMERS;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::persist;
 use nodedb_transaction::persist::consumer::{Edit, Row};
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::datetime::TimeZone;
+use nodedb_types::partition::{Bound, Limit};
 use nodedb_types::view::Materialized;
 use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, Result, SqlState, Value, budget, text,
+    Collection, CollectionId, DataType, Failure, Result, SqlState, Value, budget, key, text,
 };
 
+use super::partition::aging;
 use super::timeseries;
 use crate::change::DdlContext;
 use crate::consumer::{self, Start};
@@ -117,8 +120,7 @@ impl Analysis {
         });
         let source = |bucket: &Bucket| &query.sources[bucket.source];
         let of_time = query.buckets.iter();
-        let of_time =
-            of_time.filter(|b| timeseries::time_column(source(b)) == Some(b.source_column));
+        let of_time = of_time.filter(|b| time_column(source(b)) == Some(b.source_column));
         let bucket =
             of_time.min_by_key(|b| !matches!(timeseries::retention(source(b)), Ok(Some(_))));
         Ok(Analysis {
@@ -164,6 +166,28 @@ impl Analysis {
     }
 }
 
+/// The column by which the rows of a table expire.
+fn time_column(table: &Collection) -> Option<usize> {
+    aging::time_key(table).or_else(|| timeseries::time_column(table))
+}
+
+/// The upper bound of a partition of `table` in microseconds, if all its rows are older than the table's retention.
+pub(crate) fn expired_end_us(
+    worker: &Worker,
+    table: &Collection,
+    partition: &Collection,
+) -> Result<Option<i64>> {
+    let (Some(time), Some(Bound::Range(_, end))) = (time_column(table), partition.bound()) else {
+        return Ok(None);
+    };
+    let [Limit::Value(end)] = &end[..] else {
+        return Ok(None);
+    };
+    let (end, _) = key::decode(end, &table.columns[time].data_type)?;
+    let expired_us = expired_before_us(worker, table)?;
+    Ok(aging::time_of(&end).filter(|end_us| *end_us <= expired_us))
+}
+
 fn bind(
     worker: &Worker,
     catalog: &Arc<Snapshot>,
@@ -193,7 +217,7 @@ pub(super) fn is_wanted(options: &[(String, String)]) -> Result<bool> {
     let mut is_wanted = false;
     for (name, value) in options {
         // Storage parameters such as `fillfactor` cannot change a result (Q1).
-        if super::property::is_of_tables(name) {
+        if super::property::is_of_tables(name) || name == crate::lake::iceberg::option::OPTION {
             continue;
         }
         if name != OPTION {
@@ -216,10 +240,11 @@ pub(super) fn may_have_written(
     reads: &[(nodedb_types::RelationName, usize)],
 ) -> bool {
     let catalog = ddl.catalog();
-    let mut tables = reads
+    let tables = reads
         .iter()
         .filter_map(|(name, _)| catalog.collection(name));
-    tables.any(|table| ddl.command.transaction.has_table_lock(table.id, false))
+    let mut written = tables.flat_map(|table| catalog.tree_of(table.id));
+    written.any(|id| ddl.command.transaction.has_table_lock(id, false))
 }
 
 /// Creates the consumer that maintains a new incremental view, and returns its id. It locks the source tables, so the role
@@ -357,6 +382,9 @@ pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bo
         consumer::delete_letters(ddl, id).await?;
     }
     let now = Position::at(ddl.worker().node.clock.next());
+    // The fill must know each partition that has rows from before the position.
+    let commits = &ddl.worker().node.stream_commits;
+    commits.published(ANY_STREAM, now.commit_ts).await;
     consumer::set_position(ddl, id, state.at(now)).await
 }
 

@@ -6,6 +6,7 @@
 //! with 40001 if it uses the table, unless that is a materialized view which it has not read yet. Change streams move to
 //! the new collection ([`stream_history`]).
 
+pub(crate) mod cold;
 pub(crate) mod online;
 
 use std::collections::BTreeSet;
@@ -171,6 +172,12 @@ pub(super) async fn rebuild(
     stop.unless(ddl.lock(Definition::Table(old.id))).await??;
     ddl.take(old.id, stop).await?;
     lock_referring(ddl, old.id, stop).await?;
+    match rows {
+        Rows::Copied(values) if old.is_cold() => {
+            return Box::pin(cold::rewrite(ddl, old, new, values, stop)).await;
+        }
+        _ => new.properties.cold = None,
+    }
     let catalog = ddl.catalog();
     if let Some(versioning) = &mut new.properties.versioning {
         if !has_rows {
@@ -200,10 +207,9 @@ pub(super) async fn rebuild(
             Box::pin(history::rewrite(ddl, old, &new, values, stop)).await?;
         }
     }
-    let event = if has_rows {
-        TableEvent::Reset
-    } else {
-        TableEvent::Truncate
+    let event = match rows {
+        Rows::None => TableEvent::Truncate,
+        _ => TableEvent::Reset,
     };
     stream_history::record(ddl, old.id, new.id, event).await?;
     put_in_place(ddl, old, &new, &indexes).await?;
@@ -282,6 +288,7 @@ fn insert_from(
         properties: old.placement(),
         ..old.clone()
     };
+    source.properties.cold.clone_from(&old.properties.cold);
     // The expressions of its indexes may be qualified with the table's real name. The copy does not need them.
     for column in source
         .columns

@@ -3,6 +3,8 @@
 //! It runs once the parameters are known. Comparisons of the key with constants prune partitions; they stay in the plan as
 //! conditions. One partition is read like any table, and several as a `UNION ALL`.
 
+mod branches;
+
 use std::sync::{Arc, OnceLock};
 
 use nodedb_bridge::op::text::PartitionStatistics;
@@ -15,7 +17,9 @@ use nodedb_expr::rel::{Extra, JoinKind, Rel, Scan, SetKind};
 use nodedb_types::partition::{self, KeyRange, Strategy};
 use nodedb_types::{DataType, Failure, Result, Value, threshold};
 
-use super::{bare_column, prepare_scans, text, within};
+use super::{bare_column, buckets, prepare_scans, text, within};
+
+pub(crate) use branches::Branches;
 
 /// The ids that are given here lie between those of the binder and those of the planner.
 const FIRST_ID: u32 = 1 << 28;
@@ -103,8 +107,9 @@ fn visit(rel: &mut Rel, mut terms: Vec<Expr>, each: Visitor<'_>) -> Result<()> {
             let Some(tree) = &scan.partitions else {
                 return scan.collection.refuse_partitioned("this kind of query");
             };
+            let ranges = Vec::from_iter(terms.iter().filter_map(buckets::implied).flatten());
             let mut leaves = Vec::new();
-            collect(&tree.root, &terms, &mut leaves)?;
+            collect(&tree.root, &[terms, ranges].concat(), &mut leaves)?;
             if let Some(replacement) = each(scan, &leaves)? {
                 *rel = replacement;
             }
@@ -128,12 +133,16 @@ fn visit(rel: &mut Rel, mut terms: Vec<Expr>, each: Visitor<'_>) -> Result<()> {
                     .collect(),
             ]
         }
+        Rel::Aggregate {
+            keys, sets: None, ..
+        } => vec![of_time_keys(terms, keys)],
         Rel::Join { kind, on, .. } => match kind {
             JoinKind::Inner => vec![[terms, terms_of(on)].concat(); 2],
             JoinKind::Left => vec![terms, terms_of(on)],
             JoinKind::Right => vec![terms_of(on), terms],
             _ => Vec::new(),
         },
+        Rel::Distinct { on: None, .. } => vec![of_time_columns(terms)],
         other if other.is_barrier() || matches!(other, Rel::Sort { .. }) => vec![terms],
         _ => Vec::new(),
     };
@@ -141,6 +150,28 @@ fn visit(rel: &mut Rel, mut terms: Vec<Expr>, each: Visitor<'_>) -> Result<()> {
     rel.inputs_mut()
         .into_iter()
         .try_for_each(|input| visit(input, of_inputs.next().unwrap_or_default(), each))
+}
+
+/// The terms that read only times. Equal times cannot be told apart, so such a term holds for all rows of a group or for none.
+fn of_time_columns(mut terms: Vec<Expr>) -> Vec<Expr> {
+    let is_time = |(_, of): &(ColumnId, DataType)| {
+        matches!(
+            of,
+            DataType::Timestamp | DataType::TimestampTz | DataType::Date
+        )
+    };
+    terms.retain(|term| term.columns().iter().all(is_time));
+    terms
+}
+
+/// Turns terms about groups into terms about their rows. A term about an aggregate stays, and prunes nothing.
+fn of_time_keys(terms: Vec<Expr>, keys: &[(ColumnId, Expr)]) -> Vec<Expr> {
+    let meaning = |part: &Expr| {
+        let found = keys.iter().find(|(id, _)| part.as_column() == Some(*id));
+        found.map(|(_, e)| e.clone())
+    };
+    let terms = of_time_columns(terms).into_iter();
+    terms.map(|term| term.replace(&meaning)).collect()
 }
 
 fn terms_of(condition: &Expr) -> Vec<Expr> {
@@ -340,7 +371,9 @@ impl Ids {
                 continue;
             }
             let mut parts = Vec::new();
-            for leaf in root.partitions.iter().flat_map(|tree| &tree.leaves) {
+            let leaves = root.partitions.iter().flat_map(|tree| &tree.leaves);
+            // Cold partitions have no text index, and so no statistics.
+            for leaf in leaves.filter(|leaf| !leaf.scan.collection.is_cold()) {
                 let mut rows = self.leaf(root, leaf, &root.visible())?;
                 prepare_scans(&mut rows, given)?;
                 if let Some(own) = rows.base_table() {

@@ -14,12 +14,13 @@ use nodedb_bridge::live::Clause;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
-use nodedb_expr::rel::{ColumnId, Query, Rel, SetCallKind};
+use nodedb_expr::partition::Leaf;
+use nodedb_expr::rel::{ColumnId, Query, Rel, Scan, SetCallKind};
 use nodedb_expr::routine::Callee;
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::{CollectionId, Failure, Result};
 
-use crate::access::{chain_of, fill_in};
+use crate::access::{chain_of, fill_in_values};
 
 pub use rows::{Matches, RowQuery};
 
@@ -57,18 +58,16 @@ pub fn plan(mut query: Query, given: &Given<'_>, is_ordered: bool) -> Result<Liv
     if query.rel.is_volatile() {
         return Err(Failure::unsupported("a volatile function in a live query"));
     }
-    let mut refused = Ok(());
+    // Only in one local collection does a stored key identify a row.
+    let mut has_keys = true;
     query.rel.scans_mut(&mut |scan| {
-        refused = refused
-            .clone()
-            .and(scan.collection.refuse_partitioned("a live query"))
+        has_keys &= !scan.collection.is_partitioned() && !scan.collection.is_cold();
     });
-    refused?;
     let is_polled = reads_clock(&query, given)? || calls_stable_routine(&query.rel);
     // What is folded for this moment does not describe the rows that matter later.
     let unfolded = is_polled.then(|| query.rel.clone());
-    fill_in(&mut query, given)?;
-    let chain = chain_of(&query.rel).filter(|_| !is_polled && !is_ordered);
+    fill_in_values(&mut query, given)?;
+    let chain = chain_of(&query.rel).filter(|_| has_keys && !is_polled && !is_ordered);
     let rows = chain
         .map(|chain| RowQuery::new(chain, &query))
         .transpose()?
@@ -178,8 +177,7 @@ fn collect_tables(
             // A score depends on all rows of the table.
             let is_selective =
                 watched != Watched::All && !scan.extras.iter().any(|extra| extra.is_score());
-            let clauses = is_selective.then(|| terms::clauses(scan, &conditions));
-            tables.push((scan.collection.id, clauses.unwrap_or_default()));
+            tables.extend(watches(scan, if is_selective { &conditions } else { &[] }));
         }
         _ => {}
     }
@@ -195,6 +193,28 @@ fn collect_tables(
         });
     }
     collected
+}
+
+/// The collections that a scan reads and that can be written, each with the clauses for `conditions`.
+///
+/// Partitions are not pruned. Under a row policy, the runs of the query would then reveal the keys of hidden rows (S1).
+fn watches(scan: &Scan, conditions: &[Expr]) -> Vec<(CollectionId, Vec<Clause>)> {
+    let Some(tree) = &scan.partitions else {
+        return vec![(scan.collection.id, terms::clauses(scan, conditions))];
+    };
+    // A partition has its own hidden columns.
+    let mut plain = scan.clone();
+    plain.computed.clear();
+    let clauses = terms::clauses(&plain, conditions);
+    let local = tree.leaves.iter();
+    let local = local.filter(|leaf| !leaf.scan.collection.is_cold());
+    let watch = |leaf: &Leaf| {
+        let mut positions = leaf.positions.iter().enumerate();
+        let is_in_place = positions.all(|(at, own)| own.is_none_or(|own| own == at));
+        let clauses = is_in_place.then(|| clauses.clone());
+        (leaf.scan.collection.id, clauses.unwrap_or_default())
+    };
+    local.map(watch).collect()
 }
 
 /// The result columns that show primary keys or the keys of groups. They need not be unique.

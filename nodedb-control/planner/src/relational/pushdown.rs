@@ -17,7 +17,8 @@ use nodedb_expr::rel::{JoinKind, Rel};
 use super::fail_closed::reads_safe_columns;
 use super::graph::{Columns, Graph, Named, column, filter, join, one_row, substituted, visible};
 use super::raising::raises_on;
-use super::{buckets, constants, join_order, walk};
+use super::{constants, join_order, walk};
+use crate::access::buckets;
 
 pub(super) fn conditions(graph: &mut Graph) {
     for part in 0..graph.parts.len() {

@@ -10,6 +10,7 @@ mod tolerant;
 mod write_check;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -32,7 +33,7 @@ use super::{Binder, view};
 use crate::context::BindContext;
 use affected::Derivation;
 use tolerant::Tolerant;
-pub(super) use write_check::write_checks;
+pub(super) use write_check::{is_write_check, write_checks};
 
 /// Most scans with changed rows for which keys are looked up. It takes a query for each subset of them.
 const CHANGED_SCANS_MAX: usize = 4;
@@ -89,7 +90,7 @@ impl Incremental {
     /// Binds the query of an incremental view. Fails with 0A000 if the query cannot be maintained incrementally.
     pub fn of(view: &Arc<View>, context: &BindContext<'_>) -> Result<Incremental> {
         let mut binder = Binder::new(context, &[]);
-        let query = view::query_of_view(&mut binder, view)?;
+        let mut query = view::query_of_view(&mut binder, view)?;
         binder.statement.permissions.check()?;
         if binder.statement.permissions.masked.count() > 0 {
             return Err(refused(
@@ -99,8 +100,12 @@ impl Incremental {
         if !binder.statement.searches.extras.is_empty() {
             return Err(refused("a full-text search"));
         }
-        let (mut scans, mut digest) = (Vec::new(), DefaultHasher::new());
+        let (mut scans, mut digest) = (Vec::new(), Digest::new(&mut query.rel));
         check(&query.rel, &mut scans, &mut digest)?;
+        let mut trees = scans.iter().filter_map(|scan| scan.partitions.as_ref());
+        if trees.any(|tree| uses(&query, tree.oid)) {
+            return Err(refused("the column tableoid of a partitioned table"));
+        }
         let sources = view.reads.iter();
         let sources = sources.map(|(name, _)| context.catalog.collection(name));
         let sources: Option<Vec<_>> = sources.collect();
@@ -118,7 +123,7 @@ impl Incremental {
             sources,
             keys: Vec::new(),
             buckets: Vec::new(),
-            digest: digest.finish(),
+            digest: digest.hasher.finish(),
             schema_versions: binder.statement.schema_versions.into(),
             query,
             scans,
@@ -262,12 +267,59 @@ pub(super) fn tolerant_query(binder: &mut Binder<'_>, query: Query) -> Query {
     Tolerant { last_column }.query(query)
 }
 
+/// The hash of a query. It does not change with the partitions of the query's tables.
+struct Digest {
+    hasher: DefaultHasher,
+    /// The column ids that partitions have taken. All later ids depend on their number.
+    skipped: Vec<Range<u32>>,
+}
+
+impl Digest {
+    fn new(rel: &mut Rel) -> Digest {
+        let mut skipped = Vec::new();
+        rel.scans_mut(&mut |scan| {
+            let own = scan.columns.iter().chain(&scan.identity);
+            let last = own.map(|id| id.0).max().unwrap_or(0);
+            skipped.extend(scan.partitions.as_ref().map(|tree| last + 1..tree.oid.0));
+        });
+        let hasher = DefaultHasher::new();
+        Digest { hasher, skipped }
+    }
+
+    fn add(&mut self, e: &Expr) {
+        let renumbered = e.clone().replace(&|part| {
+            let Expr::Column { id: old, .. } = part else {
+                return None;
+            };
+            let before = self.skipped.iter().filter(|ids| ids.end <= old.0);
+            let mut column = part.clone();
+            if let Expr::Column { id, .. } = &mut column {
+                id.0 = old
+                    .0
+                    .saturating_sub(before.map(|ids| ids.len() as u32).sum());
+            }
+            Some(column)
+        });
+        format!("{renumbered:?}").hash(&mut self.hasher);
+        e.visit(&mut |part| hash_names(part.data_type(), &mut self.hasher));
+    }
+}
+
+fn uses(query: &Query, column: ColumnId) -> bool {
+    fn in_tree(rel: &Rel, column: ColumnId) -> bool {
+        let is_it = |e: &Expr| matches!(e, Expr::Column { id, .. } if *id == column);
+        rel.expressions().iter().any(|e| e.any(is_it))
+            || rel.inputs().into_iter().any(|input| in_tree(input, column))
+    }
+    query.columns.iter().any(|(id, _)| *id == column) || in_tree(&query.rel, column)
+}
+
 fn result_column(data_type: DataType) -> ResultColumn {
     ResultColumn::plain(String::new(), data_type)
 }
 
 /// Refuses what cannot be maintained, and collects the scans.
-fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut DefaultHasher) -> Result<()> {
+fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut Digest) -> Result<()> {
     for e in rel.expressions() {
         let mut refusal = None;
         e.visit(&mut |part| refusal = refusal.take().or_else(|| unsuitable(part)));
@@ -281,10 +333,9 @@ fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut DefaultHasher
                 refused(&what)
             });
         }
-        format!("{e:?}").hash(digest);
-        e.visit(&mut |part| hash_names(part.data_type(), digest));
+        digest.add(e);
     }
-    std::mem::discriminant(rel).hash(digest);
+    std::mem::discriminant(rel).hash(&mut digest.hasher);
     match rel {
         Rel::Scan(scan) if scan.collection.history_columns().is_some() => {
             return Err(refused("the history of a table"));

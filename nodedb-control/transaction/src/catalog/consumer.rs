@@ -195,9 +195,11 @@ pub fn feeds(catalog: &Snapshot, consumer: CollectionId) -> Vec<Arc<Stream>> {
 
 impl Snapshot {
     /// Returns how many bytes of log are retained for a table's change streams, including the internal streams of
-    /// consumers. Returns `None` if the table has no streams.
+    /// consumers and the streams of the partitioned tables above it. Returns `None` if there are no such streams.
     pub fn retention_of(&self, table: CollectionId) -> Option<u64> {
-        self.streams_of(table)
+        let above = std::iter::successors(self.collection_by_id(table), |own| self.parent(own));
+        let tables = std::iter::once(table).chain(above.skip(1).map(|own| own.id));
+        (tables.flat_map(|id| self.streams_of(id)))
             .map(|stream| stream.retention_bytes)
             .max()
     }

@@ -32,6 +32,8 @@ pub enum Change {
     /// Records that the transaction has copied already committed rows into this collection. Snapshots that are older than
     /// the copy cannot see the copied rows.
     FillCollection(CollectionId),
+    /// Records that a cold table has the rows that it has had since this timestamp. It overrides [`Change::FillCollection`].
+    KeepRows(CollectionId, nodedb_types::CommitTs),
     /// Records that the cores have received a new definition of a collection. It holds the old definition, which a rollback
     /// restores.
     Redefine(Arc<Collection>),
@@ -42,7 +44,7 @@ pub enum Change {
     /// Creates an index on the history of a system-versioned table. The index has no catalog row, and [`Change::DropIndex`]
     /// drops it.
     MakeHiddenIndex(IndexId),
-    /// Records that the table of a change stream was truncated or rewritten, or that its columns changed.
+    /// Records that the table of a change stream was truncated or rewritten, or that its columns or partitions changed.
     Stream(PendingEvent),
     /// Adds a feed, or points an existing feed at another table. A feed is the internal change stream through which an
     /// event consumer reads a table. `undo` is what the cores must run if the transaction rolls back.
@@ -51,6 +53,10 @@ pub enum Change {
         undo: Option<SchemaStep>,
     },
     DropFeed(Arc<Stream>),
+    /// Records that a partition emits events for the streams of a table above it. It holds the step that undoes this.
+    StartEvents(SchemaStep),
+    /// Records that a detached partition need not emit events for the streams of its former parent.
+    StopEvents(CollectionId),
     /// Replaces the text of a change stream's filter.
     ChangeStream(Arc<Stream>),
     MakeIndex(Arc<Index>),
@@ -80,7 +86,7 @@ pub enum Change {
 pub enum Leftover {
     OfCores(SchemaStep),
     Values(Arc<Values>),
-    /// Turns off the change events of this table, unless a change stream still reads it.
+    /// Turns off the change events of this table and its partitions, unless a change stream still reads them.
     Events(CollectionId),
 }
 
@@ -94,9 +100,18 @@ impl Change {
             Change::Redefine(_)
             | Change::MakeHidden(_)
             | Change::MakeHiddenIndex(_)
+            | Change::StartEvents(_)
+            | Change::StopEvents(_)
             | Change::FillCollection(_) => to,
+            Change::KeepRows(id, since) => to.with_filled(&[*id], *since),
             Change::DropHidden(id) => to.without_filled(*id),
-            Change::Stream(event) => to.with_stream(event.stream.clone()),
+            // A change of a partition does not lock the stream's table, so others may have changed the stream.
+            Change::Stream(event) => match to.stream(&event.stream.name) {
+                Some(now) if now.collection != event.stream.collection => {
+                    to.with_stream(event.stream.clone())
+                }
+                _ => to,
+            },
             Change::PutFeed { feed, .. } => to.with_stream(feed.clone()),
             Change::DropFeed(feed) => to.without_stream(&feed.name),
             Change::ChangeStream(stream) => to.with_stream(stream.clone()),
@@ -128,6 +143,8 @@ impl Change {
             (Change::Redefine(old), false) => SchemaStep::CreateCollection(old.clone()),
             (Change::PutFeed { undo, .. }, false) => undo.clone()?,
             (Change::DropFeed(feed), true) => return Some(Leftover::Events(feed.collection)),
+            (Change::StartEvents(undo), false) => undo.clone(),
+            (Change::StopEvents(table), true) => return Some(Leftover::Events(*table)),
             (Change::MakeIndex(made), false) => SchemaStep::DropIndex(made.id),
             (Change::DropIndex(id), true) | (Change::MakeHiddenIndex(id), false) => {
                 SchemaStep::DropIndex(*id)
@@ -317,7 +334,7 @@ impl Pending {
             _ => None,
         });
         let dropped = changes.iter().filter_map(|(_, change)| match change {
-            Change::DropHidden(id) => Some(*id),
+            Change::DropHidden(id) | Change::KeepRows(id, _) => Some(*id),
             _ => None,
         });
         let dropped = std::collections::BTreeSet::from_iter(dropped);

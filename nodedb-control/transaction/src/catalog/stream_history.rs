@@ -11,18 +11,22 @@
 //!    announced commits, so none passes a schema change that is durable but not published yet.
 //! 3. The entry is published with the catalog. Its timestamp is that of the commit; a start reads
 //!    it from the version of the row (`persist::stream_history`).
+//!    For a partitioned table, the entry also lists the leaves that the transaction has added and removed.
 //! 4. A stream keeps its newest [`STREAM_TABLE_EVENTS_MAX`] entries, and fewer of a wide table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_bridge::clock::Clock;
+use nodedb_bridge::leaf_set::{Leaf, LeafChanges, LeafSet};
 use nodedb_bridge::port::TableEvent;
 use nodedb_expr::user_type::UserType;
 use nodedb_types::limits::{STREAM_HISTORY_COLUMNS_MAX, STREAM_TABLE_EVENTS_MAX};
 use nodedb_types::name::RelationName;
 use nodedb_types::schema::Stream;
-use nodedb_types::{Collection, CommitTs, DataType, DatabaseId, Result, StreamId, Value};
+use nodedb_types::{
+    Collection, CollectionId, CommitTs, DataType, DatabaseId, Result, StreamId, Value,
+};
 use serde_json::{Value as Json, json};
 use tokio::sync::watch;
 
@@ -47,12 +51,62 @@ pub(super) const COLUMNS: [(&str, DataType, bool); 8] = [
 /// it.
 pub const FIRST_NUMBER: u32 = 1;
 
+/// What a schema change has done to the rows of a table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// The rows are the same, but other collections hold them: after a move, or with a new partition.
+    None,
+    /// Partitions were dropped whose rows are all older than the table's retention, and than this time in microseconds.
+    Expired(i64),
+    Table(TableEvent),
+}
+
+impl Effect {
+    /// What a change stream shows of it.
+    pub fn event(self) -> Option<TableEvent> {
+        match self {
+            Effect::None => None,
+            Effect::Expired(_) => Some(TableEvent::Reset),
+            Effect::Table(event) => Some(event),
+        }
+    }
+
+    /// The effect of two changes in one transaction.
+    #[must_use]
+    pub fn then(self, next: Effect) -> Effect {
+        match (self, next) {
+            (Effect::None, one) | (one, Effect::None) => one,
+            (Effect::Expired(one), Effect::Expired(other)) => Effect::Expired(one.max(other)),
+            _ if self == next => self,
+            _ => Effect::Table(TableEvent::Reset),
+        }
+    }
+
+    /// The column `event` of `sys.stream_history`.
+    fn text(self) -> String {
+        match self {
+            Effect::None => "none".to_owned(),
+            Effect::Expired(before_us) => format!("expired {before_us}"),
+            Effect::Table(event) => event.name().to_owned(),
+        }
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Effect> {
+        if let Some(before_us) = text.strip_prefix("expired ") {
+            return before_us.parse().ok().map(Effect::Expired);
+        }
+        let all = TableEvent::ALL.map(Effect::Table).into_iter();
+        all.chain([Effect::None]).find(|own| own.text() == text)
+    }
+}
+
 /// An entry in a change stream's history: one committed schema change of the stream's table.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// The sequence number of this schema change within the change stream's history. The numbers are consecutive.
     pub number: u32,
-    pub event: TableEvent,
+    pub effect: Effect,
+    pub leaf_changes: Arc<LeafChanges>,
     pub commit_ts: CommitTs,
     /// The table's definition and privileges before the transaction that changed it.
     pub before: Arc<Collection>,
@@ -72,7 +126,8 @@ pub struct PendingEvent {
     /// new collection id, the stream has that new id.
     pub stream: Arc<Stream>,
     pub number: u32,
-    pub event: TableEvent,
+    pub effect: Effect,
+    pub leaf_changes: Arc<LeafChanges>,
     pub before: Arc<Collection>,
     pub types: Vec<Arc<UserType>>,
 }
@@ -80,6 +135,12 @@ pub struct PendingEvent {
 /// Returns the number for the next entry in a change stream's history.
 pub fn next_number(history: &[Entry]) -> u32 {
     history.last().map_or(FIRST_NUMBER, |last| last.number + 1)
+}
+
+/// Returns the leaves that a table had before the `later` entries of its history, given its `present` ones.
+pub fn leaves_before(present: LeafSet, later: &[Entry]) -> LeafSet {
+    let undo = |leaves: LeafSet, entry: &Entry| leaves.before(&entry.leaf_changes, &entry.before);
+    later.iter().rev().fold(present, undo)
 }
 
 pub fn key(stream: StreamId, number: u32) -> Value {
@@ -91,7 +152,9 @@ pub fn surplus(history: &[Entry]) -> usize {
     let mut columns = 0;
     let newest_first = history.iter().rev().take(STREAM_TABLE_EVENTS_MAX - 1);
     let kept = newest_first.take_while(|entry| {
-        columns += entry.before.columns.len();
+        let leaves = (entry.leaf_changes.added.iter()).chain(&entry.leaf_changes.removed);
+        let width = |leaf: &Leaf| 1 + leaf.positions.as_ref().map_or(0, |all| all.len() / 8);
+        columns += entry.before.columns.len() + leaves.map(width).sum::<usize>();
         columns <= STREAM_HISTORY_COLUMNS_MAX
     });
     history.len() - kept.count()
@@ -100,13 +163,14 @@ pub fn surplus(history: &[Entry]) -> usize {
 pub fn row(pending: &PendingEvent) -> Result<Vec<Value>> {
     let mut row = vec![
         key(pending.stream.id, pending.number),
-        Value::Text(pending.event.name().to_owned()),
+        Value::Text(pending.effect.text()),
     ];
     row.extend(system::collection_row(
         &pending.before,
         DatabaseId::DEFAULT,
     )?);
-    if let (Some(definition), [_, ..]) = (row.last_mut(), &pending.types[..]) {
+    let has_more = !pending.types.is_empty() || pending.before.is_partitioned();
+    if let Some(definition) = row.last_mut().filter(|_| has_more) {
         let mut all = match system::json_of(definition)? {
             columns @ Json::Array(_) => json!({ "columns": columns }),
             all => all,
@@ -117,6 +181,12 @@ pub fn row(pending: &PendingEvent) -> Result<Vec<Value>> {
             Ok(json!([own.id.0, own.name.schema(), &*own.name, definition]))
         };
         all["types"] = pending.types.iter().map(stored).collect::<Result<_>>()?;
+        let list = |leaves: &[Leaf]| -> Json {
+            let stored = |leaf: &Leaf| json!([leaf.id.0, leaf.positions.as_deref()]);
+            leaves.iter().map(stored).collect()
+        };
+        all["added_leaves"] = list(&pending.leaf_changes.added);
+        all["removed_leaves"] = list(&pending.leaf_changes.removed);
         *definition = system::jsonb(all)?;
     }
     Ok(row)
@@ -144,6 +214,25 @@ pub(crate) fn read_table(row: &[Value]) -> Result<(Arc<Collection>, Vec<Arc<User
     ))
 }
 
+/// Decodes the changes of the leaves from the last column of a row of `sys.stream_history`.
+pub(crate) fn read_leaf_changes(definition: &Value) -> Result<LeafChanges> {
+    type Stored = Option<Vec<(u32, Option<Vec<Option<usize>>>)>>;
+    let definition = system::json_of(definition)?;
+    let list = |name: &str| -> Result<Vec<Leaf>> {
+        let stored = serde_json::from_value::<Stored>(definition[name].clone());
+        let stored = stored.map_err(|_| system::corrupt("sys.stream_history"))?;
+        let leaves = stored.into_iter().flatten().map(|(id, positions)| Leaf {
+            id: CollectionId(id),
+            positions: positions.map(Arc::from),
+        });
+        Ok(leaves.collect())
+    };
+    Ok(LeafChanges {
+        added: list("added_leaves")?,
+        removed: list("removed_leaves")?,
+    })
+}
+
 /// Adds the events of a committed transaction to the stream histories of `catalog`, and returns it.
 pub(super) fn with_committed(
     mut catalog: Snapshot,
@@ -159,7 +248,8 @@ pub(super) fn with_committed(
         let kept = history[surplus(&history)..].iter().cloned();
         let entry = Entry {
             number: pending.number,
-            event: pending.event,
+            effect: pending.effect,
+            leaf_changes: pending.leaf_changes,
             commit_ts,
             before: pending.before,
             types: pending.types,

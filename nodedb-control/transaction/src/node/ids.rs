@@ -115,6 +115,7 @@ impl Counter {
                 for history in streams().map(|own| catalog.history(own.id)) {
                     for entry in history.iter() {
                         ids.push(entry.before.id);
+                        ids.extend(entry.leaf_changes.removed.iter().map(|own| own.id));
                         ids.extend(entry.types.iter().map(|own| own.id));
                     }
                 }

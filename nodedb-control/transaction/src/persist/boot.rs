@@ -352,8 +352,7 @@ async fn reconcile_streams(
 ) -> Result<()> {
     for (core, report) in reports.iter().enumerate() {
         for collection in catalog.all_collections() {
-            let streams = catalog.streams_of(collection.id);
-            let wanted = streams.map(|s| s.retention_bytes).max();
+            let wanted = catalog.retention_of(collection.id);
             let mut emitting = report
                 .emitting
                 .iter()

@@ -10,6 +10,7 @@ use nodedb_types::schema::check_width;
 use nodedb_types::{CollectionId, Result, SqlState};
 
 use super::sequence;
+use crate::catalog::Snapshot;
 use crate::catalog::pending::Leftover;
 use crate::node::Worker;
 
@@ -70,15 +71,20 @@ pub fn emit_step(collection: CollectionId, retention_bytes: Option<u64>) -> Sche
     }
 }
 
+/// Makes a table and its partitions emit events only as far as the streams of `catalog` need them. Failures are not
+/// reported.
+pub async fn reset_events(worker: &Rc<Worker>, catalog: &Snapshot, table: CollectionId) {
+    for id in catalog.tree_of(table) {
+        sweep(worker, emit_step(id, catalog.retention_of(id))).await;
+    }
+}
+
 /// Cleans up something that a finished transaction has left unused, such as a dropped object on the cores or a sequence's
 /// reservation. Failures are not reported.
 pub async fn remove(worker: &Rc<Worker>, leftover: Leftover) {
     match leftover {
         Leftover::OfCores(step) => sweep(worker, step).await,
-        Leftover::Events(table) => {
-            let retention_bytes = worker.catalog.load().retention_of(table);
-            sweep(worker, emit_step(table, retention_bytes)).await;
-        }
+        Leftover::Events(table) => reset_events(worker, &worker.catalog.load(), table).await,
         Leftover::Values(values) => sequence::delete(worker, &values).await,
     }
 }

@@ -1,14 +1,14 @@
 //! Reads the histories of change streams at startup.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use nodedb_bridge::port::TableEvent;
 use nodedb_types::{CommitTs, Result, StreamId};
 
 use super::boot;
 use super::scope::Scope;
 use crate::catalog::Snapshot;
-use crate::catalog::stream_history::{Entry, read_table};
+use crate::catalog::stream_history::{Effect, Entry, read_leaf_changes, read_table};
 use crate::catalog::system::{self, STREAM_HISTORY};
 use crate::node::Worker;
 
@@ -35,11 +35,11 @@ pub(super) async fn load(worker: &Worker, scope: &Scope, catalogs: &mut [Snapsho
             continue;
         };
         let name = system::text(event)?;
-        let event = TableEvent::ALL.into_iter().find(|e| e.name() == name);
         let (before, types) = read_table(table)?;
         history.push(Entry {
             number: id as u32,
-            event: event.ok_or_else(corrupt)?,
+            effect: Effect::parse(&name[..]).ok_or_else(corrupt)?,
+            leaf_changes: Arc::new(read_leaf_changes(table.last().ok_or_else(corrupt)?)?),
             commit_ts: CommitTs(system::integer(commit_ts)? as u64),
             before,
             types,

@@ -43,11 +43,16 @@ impl By {
     /// Captures the current statement for the audit log. `activity` belongs to the session that runs it.
     pub fn new(context: StatementContext, activity: &Arc<Activity>) -> By {
         let present = activity.present();
+        // The session of a job runs no statement of a client.
+        let executed_us = match present.statement_us {
+            0 => context.worker.node.clock.time().unix_us(),
+            begun_us => begun_us,
+        };
         By {
             context,
             activity: activity.clone(),
             statement: present.statement,
-            executed_us: present.statement_us,
+            executed_us,
         }
     }
 
@@ -241,10 +246,13 @@ fn object(change: &Change, before: &Snapshot) -> Option<String> {
         Change::MakeRole(role) => format!("role {}", role.name),
         Change::DropRole(name) => format!("role {name}"),
         Change::FillCollection(_)
+        | Change::KeepRows(..)
         | Change::Redefine(_)
         | Change::Stream(_)
         | Change::PutFeed { .. }
         | Change::DropFeed(_)
+        | Change::StartEvents(_)
+        | Change::StopEvents(_)
         | Change::ChangeStream(_)
         | Change::MakeHidden(_)
         | Change::MakeHiddenIndex(_)

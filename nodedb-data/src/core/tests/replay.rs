@@ -70,7 +70,7 @@ fn query(node: &mut Node, since: CommitTs, bytes_max: usize) -> LogQuery {
     // The marks pass what is done.
     node.step();
     LogQuery {
-        collection: COLLECTION,
+        collections: [COLLECTION].into(),
         from: None,
         since,
         before: CommitTs(node.shared.clock.now().0 + 1),
@@ -152,12 +152,12 @@ fn the_log_gives_back_what_was_emitted() {
         assert_eq!(rest, emitted.split_off(&middle));
         emitted.extend(rest);
         let other = query(&mut node, CommitTs(1), 1);
-        let collection = CollectionId(4000);
+        let collections = [CollectionId(4000)].into();
         assert!(
             read(
                 &mut log,
                 LogQuery {
-                    collection,
+                    collections,
                     ..other
                 }
             )

@@ -8,10 +8,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::event::WriteEvent;
+use nodedb_bridge::leaf_set::LeafSet;
 use nodedb_bridge::port::{EventPosition, FeedPage, FeedRequest, TableEvent};
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::consumer::{self, Definition, Position};
-use nodedb_transaction::catalog::stream_history::FIRST_NUMBER;
+use nodedb_transaction::catalog::stream_history::{Effect, FIRST_NUMBER, leaves_before};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::shutdown;
 use nodedb_types::limits::{CONSUMER_BATCH_BYTES, CONSUMER_BATCH_EVENTS};
@@ -34,8 +35,11 @@ pub struct TableChange {
 }
 
 pub enum Changed {
+    /// The rows have the layout of [`TableChange::table`], also those of a partition.
     Row(WriteEvent),
     Table(TableEvent),
+    /// See [`Effect::Expired`].
+    Expired(i64),
 }
 
 impl TableChange {
@@ -69,11 +73,13 @@ pub struct Feeds {
 struct Cursor {
     feed: usize,
     /// What was read last.
-    collection: CollectionId,
+    collections: Arc<[CollectionId]>,
+    /// Their layouts, with the version of the catalog and the number of passed entries that they were found for.
+    leaves: Option<((u64, usize), Rc<LeafSet>)>,
     ready: VecDeque<TableChange>,
     /// Where the next page begins.
     next: EventPosition,
-    /// `collection` has no events from `next` to this commit.
+    /// `collections` have no events from `next` to this commit.
     quiet_before: CommitTs,
 }
 
@@ -111,7 +117,8 @@ impl Source for Feeds {
         if self.cursors.is_empty() {
             let cursor = |(at, feed): (usize, &Arc<Stream>)| Cursor {
                 feed: at,
-                collection: feed.collection,
+                collections: catalog.tree_of(feed.collection).into(),
+                leaves: None,
                 ready: VecDeque::new(),
                 next: EventPosition::at(self.at.commit_ts.max(CommitTs(feed.created.0 + 1))),
                 quiet_before: CommitTs(0),
@@ -152,7 +159,7 @@ impl Source for Feeds {
         let collections = self
             .cursors
             .iter()
-            .map(|cursor| cursor.collection)
+            .flat_map(|cursor| cursor.collections.iter().copied())
             .collect();
         let from = self.at.commit_ts;
         let page = ask(worker, FeedRequest::Wait { collections, from }).await?;
@@ -193,23 +200,31 @@ impl Cursor {
             );
         }
         let passed = history.partition_point(|entry| entry.commit_ts <= from.commit_ts);
+        let present = catalog.collection_by_id(feed.collection);
+        let present = present.ok_or_else(|| Failure::internal("a feed without its table"))?;
         let (table, until) = match history.get(passed) {
-            Some(end) => (Some(&end.before), before.min(end.commit_ts)),
-            None => (catalog.collection_by_id(feed.collection), before),
+            Some(end) => (&end.before, before.min(end.commit_ts)),
+            None => (present, before),
         };
-        let table = table.ok_or_else(|| Failure::internal("a feed without its table"))?;
-        let page = if table.id == self.collection && from.commit_ts < self.quiet_before {
+        let version = (catalog.version(), passed);
+        self.leaves.take_if(|(known, _)| *known != version);
+        let (_, leaves) = self.leaves.get_or_insert_with(|| {
+            let leaves = leaves_before(catalog.leaves_of(present), &history[passed..]);
+            (version, Rc::new(leaves))
+        });
+        let leaves = leaves.clone();
+        let collections = leaves.ids();
+        let page = if collections == self.collections && from.commit_ts < self.quiet_before {
             FeedPage {
                 batches: Vec::new(),
                 next: EventPosition::at(self.quiet_before.min(until)),
             }
         } else {
-            (self.collection, self.quiet_before) = (table.id, CommitTs(0));
-            let collection = table.id;
+            (self.collections, self.quiet_before) = (collections.clone(), CommitTs(0));
             ask(
                 worker,
                 FeedRequest::Page {
-                    collection,
+                    collections,
                     from,
                     until,
                 },
@@ -225,11 +240,23 @@ impl Cursor {
         let begun_by = history[..passed]
             .last()
             .filter(|entry| from == EventPosition::at(entry.commit_ts));
-        let first = begun_by.map(|entry| change(entry.commit_ts, Changed::Table(entry.event)));
-        let rows = page.batches.iter().flat_map(|batch| &batch.events);
-        let rows = rows.filter(|event| event.collection == table.id);
-        let rows = rows.map(|event| change(event.commit_ts, Changed::Row(event.clone())));
-        self.ready = first.into_iter().chain(rows).collect();
+        let first = begun_by.and_then(|entry| match entry.effect {
+            Effect::None => None,
+            Effect::Expired(before_us) => Some(Changed::Expired(before_us)),
+            Effect::Table(event) => Some(Changed::Table(event)),
+        });
+        self.ready
+            .extend(first.map(|what| change(from.commit_ts, what)));
+        for event in page.batches.iter().flat_map(|batch| &batch.events) {
+            if let Some(leaf) = leaves.get(event.collection) {
+                let row = Changed::Row(if table.is_partitioned() {
+                    leaf.converted(table, event)?
+                } else {
+                    event.clone()
+                });
+                self.ready.push_back(change(event.commit_ts, row));
+            }
+        }
         self.next = page.next;
         Ok(())
     }

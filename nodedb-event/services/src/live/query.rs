@@ -71,6 +71,8 @@ pub(super) struct LiveQuery {
     policies: Epoch,
     hasher: Hasher,
     result: ResultSet,
+    /// Whether the next run identifies rows in another way than `result`, as after a move to or from a tablespace.
+    has_other_keys: bool,
     /// For `result`.
     memory: Option<Charge>,
     /// Of the last run.
@@ -194,6 +196,7 @@ impl LiveQuery {
             binding,
             hasher,
             result: ResultSet::default(),
+            has_other_keys: false,
             memory: None,
             snapshot: CommitTs(0),
             policies: session.policy_epoch(),
@@ -230,6 +233,7 @@ impl LiveQuery {
             self.binding.plan.rows = plan.rows;
             return Ok(());
         }
+        self.has_other_keys |= self.binding.plan.rows.is_some() != plan.rows.is_some();
         self.is_stale = true;
         self.hasher.columns = prepared.columns.clone().unwrap_or_else(|| [].into());
         let to = (self.id, &self.inbox);
@@ -264,6 +268,9 @@ impl LiveQuery {
         let (hasher, own) = (self.hasher.clone(), batches.clone());
         let hash = move || hasher.rows(&own, &identity);
         let rows = computer(session).run(Cost::Unknown, hash).await?;
+        if std::mem::take(&mut self.has_other_keys) {
+            self.result.adopt_keys(&rows);
+        }
         let events = self
             .result
             .replace(&rows, is_ordered(&self.binding.prepared));

@@ -184,6 +184,22 @@ impl ResultSet {
             .then_some(event)
     }
 
+    /// Gives each row the key of one of `rows` that has the same values, so that [`ResultSet::replace`] recognizes it.
+    pub(super) fn adopt_keys(&mut self, rows: &[Seen]) {
+        let mut old_keys: HashMap<u128, Vec<u128>> = HashMap::new();
+        for (key, held) in &self.rows {
+            old_keys.entry(held.digest).or_default().push(*key);
+        }
+        for row in rows {
+            if !self.rows.contains_key(&row.key)
+                && let Some(old) = old_keys.get_mut(&row.digest).and_then(Vec::pop)
+                && let Some(held) = self.rows.remove(&old)
+            {
+                self.rows.insert(row.key, held);
+            }
+        }
+    }
+
     fn placed(&mut self, row: Seen, known: Option<Held>, position: usize) -> (Held, Event) {
         let (kind, id) = match known {
             Some(known) => (EventKind::Change, known.id),

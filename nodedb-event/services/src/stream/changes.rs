@@ -183,7 +183,8 @@ impl Changes {
         let until = guard.snapshot();
         // Any schema change may restrict the reader, such as a new body for the function of a policy.
         node.stream_commits.published(ANY_STREAM, until).await;
-        let tables = Found::all(session, &session.worker().catalog.load(), name)?;
+        let catalog = session.worker().catalog.load();
+        let tables = Found::all(session, &catalog, name)?;
         let (mut scans, mut inputs) = (Vec::new(), Vec::new());
         for found in &tables {
             if since.is_some() || !found.stream.options.has_snapshot {
@@ -205,12 +206,7 @@ impl Changes {
                 return Err(Failure::new(SqlState::SerializationFailure, message).without_retry());
             } else if let Some(version) = found.versions(session, CommitTs(u64::MAX), false)?.pop()
             {
-                scans.push(TableScan::new(
-                    session.worker().clone(),
-                    guard.clone(),
-                    version,
-                    session.delegate(),
-                ));
+                scans.push(TableScan::new(session, &catalog, guard.clone(), version));
             }
         }
         Ok(Changes {

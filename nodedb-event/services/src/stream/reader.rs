@@ -11,12 +11,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::clock::Clock;
+use nodedb_bridge::leaf_set::LeafSet;
 use nodedb_bridge::port::{StreamRequest, StreamRows, TableVersion};
 use nodedb_control::session::end_user;
 use nodedb_control::session::{Session, authority};
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::stream::{Captured, readable};
-use nodedb_transaction::catalog::stream_history::{ANY_STREAM, FIRST_NUMBER, History, next_number};
+use nodedb_transaction::catalog::stream_history::{
+    ANY_STREAM, FIRST_NUMBER, History, leaves_before, next_number,
+};
 use nodedb_transaction::shutdown;
 use nodedb_types::access::{Authority, Policy};
 use nodedb_types::schema::Stream;
@@ -30,6 +33,7 @@ pub(super) struct Found {
     pub stream: Arc<Stream>,
     pub table: Arc<Collection>,
     pub history: History,
+    pub leaves: LeafSet,
     /// Keeps the definitions of the table's types while it is read.
     _types: Vec<Arc<nodedb_expr::user_type::UserType>>,
     who: Arc<Authority>,
@@ -45,6 +49,7 @@ impl Found {
         let who = session.who();
         let found = |Captured { stream, table }| Found {
             history: catalog.history(stream.id),
+            leaves: catalog.leaves_of(&table),
             _types: nodedb_transaction::catalog::type_use::needed_by(catalog, &table),
             who: who.clone(),
             clock: session.worker().node.clock.clone(),
@@ -170,7 +175,10 @@ impl Found {
             let message = "change streams are not served by this node";
             Failure::new(SqlState::CannotConnectNow, message)
         })?;
+        // Each version but the last is ended by an entry.
+        let later = &self.history[self.history.len() + 1 - versions.len()..];
         reader.open(StreamRequest {
+            leaves: leaves_before(self.leaves.clone(), later),
             versions,
             retention_bytes: self.stream.retention_bytes,
             since,

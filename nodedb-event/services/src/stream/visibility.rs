@@ -52,7 +52,10 @@ pub fn versions(
         let newer = versions.last();
         let version = TableVersion {
             since: begun_by.map_or(CommitTs(stream.created.0 + 1), |entry| entry.commit_ts),
-            event: begun_by.map(|entry| entry.event),
+            event: begun_by.and_then(|entry| entry.effect.event()),
+            leaf_changes: begun_by
+                .map(|entry| entry.leaf_changes.clone())
+                .unwrap_or_default(),
             collection: collection.clone(),
             columns: shared(shown, newer.map(|newer| &newer.columns)),
             hidden_fields: shared(hidden_fields, newer.map(|newer| &newer.hidden_fields)),

@@ -17,6 +17,7 @@ use futures::StreamExt;
 use nodedb_control::session::Session;
 use nodedb_ddl::table::incremental::Analysis;
 use nodedb_ddl::table::materialized;
+use nodedb_ddl::table::partition::aging::time_of;
 use nodedb_expr::function::caught::describe;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -29,7 +30,6 @@ use nodedb_types::row::{self, RowView};
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, text, threshold};
 
-use super::keys::micros;
 use super::letters::{Cause, FailedKey, Failures, digest};
 use super::{Condition, attempt, write_view};
 
@@ -247,7 +247,7 @@ impl<'a> Isolator<'a> {
         let key = FailedKey {
             values: Some(group.digests.clone()),
             is_partial,
-            bucket_us: bucket.and_then(|(_, time)| micros(time)),
+            bucket_us: bucket.and_then(|(_, time)| time_of(time)),
         };
         let shown = serde_json::json!({ name: shown });
         self.failures.add(key, Cause { error, shown });

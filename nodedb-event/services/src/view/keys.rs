@@ -10,6 +10,7 @@ use futures::StreamExt;
 use nodedb_bridge::event::WriteEvent;
 use nodedb_control::session::Session;
 use nodedb_ddl::table::incremental::{Analysis, State};
+use nodedb_ddl::table::partition::aging::time_of;
 use nodedb_ddl::table::timeseries;
 use nodedb_planner::plan::Plan;
 use nodedb_query::Incremental;
@@ -27,7 +28,6 @@ use crate::consumer::feeds::{Changed, TableChange};
 const IMAGE_BYTES_MAX: usize = 4 << 20;
 /// Bytes of the values of one key. They must fit an array.
 const KEY_BYTES_MAX: usize = 256 << 10;
-const DAY_US: i64 = 86_400_000_000;
 
 /// The affected values of one key.
 struct Key {
@@ -56,15 +56,6 @@ pub(super) struct Collector<'a> {
     restriction: Restriction,
     /// Whether keys have failed in earlier batches.
     has_letters: bool,
-}
-
-/// A value of a time column, in microseconds.
-pub(super) fn micros(time: &Value) -> Option<i64> {
-    match time {
-        Value::Timestamp(us) | Value::TimestampTz(us) => Some(*us),
-        Value::Date(days) => Some(i64::from(*days).saturating_mul(DAY_US)),
-        _ => None,
-    }
 }
 
 fn builders(query: &Incremental) -> Vec<BatchBuilder> {
@@ -164,7 +155,7 @@ impl Restriction {
                 sql!("{} = ANY ({})", name, list)
             });
             // A range of buckets becomes a range of the source's time.
-            if !key.has_null && micros(first).is_some() {
+            if !key.has_null && time_of(first).is_some() {
                 let [first, last] = [first, last].map(|time| parameter(time.clone()));
                 terms.push(sql!("{} >= {} AND {} <= {}", name, first, name, last));
             }
@@ -215,6 +206,10 @@ impl<'a> Collector<'a> {
         let query = &self.analysis.query;
         let event = match &change.what {
             Changed::Row(event) => event,
+            Changed::Expired(before_us) => {
+                self.note_expired(change.feed, *before_us);
+                return Ok(());
+            }
             Changed::Table(event) => {
                 tracing::debug!(?event, "a view is computed again");
                 self.give_up();
@@ -252,6 +247,19 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
+    /// Retention has dropped partitions of a source. The buckets of their rows are frozen. If the view has these rows
+    /// elsewhere too, all rows are affected.
+    fn note_expired(&mut self, source: usize, before_us: i64) {
+        let bucket = self.analysis.bucket.as_ref();
+        let is_bucketed = bucket.is_some_and(|bucket| bucket.source == source);
+        if is_bucketed {
+            self.state.deleted_before_us = self.state.deleted_before_us.max(before_us);
+        }
+        if !is_bucketed || self.analysis.query.scans_of(Some(source)) > 1 {
+            self.give_up();
+        }
+    }
+
     /// Returns whether retention has deleted a row of the bucketed source, which freezes its bucket.
     fn note_retention(
         &mut self,
@@ -261,7 +269,7 @@ impl<'a> Collector<'a> {
     ) -> Result<bool> {
         let bucket = self.analysis.bucket.as_ref();
         let bucket = bucket.filter(|bucket| bucket.source == change.feed);
-        let time = bucket.and_then(|bucket| micros(before?.get(bucket.source_column)?));
+        let time = bucket.and_then(|bucket| time_of(before?.get(bucket.source_column)?));
         let (Some(time), None, ActorId::SYSTEM) = (time, &event.after, event.actor) else {
             return Ok(false);
         };
@@ -362,7 +370,7 @@ impl<'a> Collector<'a> {
         let dropped = &mut self.state.dropped;
         let each = |rows: &RecordBatch| {
             for row in 0..rows.num_rows() {
-                let start = micros(&value_at(rows.column(0), row, &data_type.unrounded())?);
+                let start = time_of(&value_at(rows.column(0), row, &data_type.unrounded())?);
                 *dropped += i64::from(start.is_some_and(|start| start < before_us));
             }
             Ok(true)

@@ -29,6 +29,7 @@ use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::consumer::{Definition, Position};
+use nodedb_transaction::catalog::stream_history::ANY_STREAM;
 use nodedb_transaction::execute::nested::RunAs;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::transaction::StatementContext;
@@ -225,6 +226,9 @@ impl IncrementalView {
         let transaction =
             transaction.ok_or_else(|| Failure::internal("a batch without a transaction"))?;
         let snapshot = transaction.snapshot().snapshot();
+        // The catalog must have each partition that the snapshot has.
+        let commits = &worker.node.stream_commits;
+        commits.published(ANY_STREAM, snapshot).await;
         let (analysis, state) = (self.shared.analysis(worker)?, State::of(from));
         transaction.check_filled(&analysis.query.schema_versions)?;
         let mut letters = Letters::load(worker, consumer.id).await?;

@@ -136,7 +136,7 @@ impl Reader {
         self.tables = catalog
             .captured(&stream.name)
             .iter()
-            .map(|one| one.table.id)
+            .flat_map(|one| catalog.tree_of(one.table.id))
             .collect();
         self.round_end = CommitTs(worker.node.clock.now().0 + 1);
         let session = session_of(worker, consumer)?;

@@ -3,6 +3,7 @@
 //! A partition is a table with a copy of its parent's columns, constraints, indexes and row triggers ([`inherit`]). A
 //! change locks a table and all below it. A writer locks the table that it names and the leaves that it can reach.
 
+pub mod aging;
 mod bound;
 pub mod inherit;
 pub(crate) mod referenced;
@@ -27,7 +28,8 @@ use super::like::{self, Expanded};
 use crate::change::{DdlContext, Outcome};
 use crate::index::{self, entries};
 use crate::stop::Stop;
-use crate::{cascade, trigger};
+use crate::table::rewrite::cold;
+use crate::{cascade, stream_history, trigger};
 
 /// As in PostgreSQL.
 const KEY_COLUMNS_MAX: usize = 32;
@@ -97,7 +99,7 @@ pub fn set_key(ddl: &DdlContext, table: &mut Collection, by: &PartitionBy) -> Re
         strategy: by.strategy,
         key,
     });
-    Ok(())
+    aging::check(table)
 }
 
 /// The position of a column, or of the hidden column that is added for an expression.
@@ -257,12 +259,13 @@ fn merge_checks(expanded: &mut CreateTable, create: &CreateTable, of: &Partition
 }
 
 /// Attaches the table `name` as a partition of `parent`. Fails if the table has a row outside `bound`, or if another
-/// partition has a row inside `bound`.
+/// partition has a row inside `bound`. `is_new` says that this statement has created the table.
 pub async fn attach(
     ddl: &DdlContext,
     parent: &RelationName,
     name: &RelationName,
     bound: &Bound<Expr>,
+    is_new: bool,
     stop: &mut Stop,
 ) -> Result<()> {
     let parent = lock_parent(ddl, parent, stop).await?;
@@ -313,15 +316,36 @@ pub async fn attach(
     });
     ddl.replace(changed).await?;
     for (at, name) in checked.iter().enumerate() {
-        stop.unless(check_rows(ddl, name, at >= own)).await??;
+        let catalog = ddl.catalog();
+        let table = catalog.require(name)?;
+        let check = async |rows: &Arc<Collection>, stop: &mut Stop| {
+            stop.unless(check_rows(ddl, table, rows.id, at >= own))
+                .await?
+        };
+        if table.is_cold() {
+            cold::check(&catalog, table)?;
+            Box::pin(cold::inspect(ddl, table, &[], check, stop)).await?;
+        } else {
+            check(table, stop).await?;
+        }
     }
+    let attached = ddl.catalog().require(name)?.clone();
+    Box::pin(stream_history::record_attached(
+        ddl, &catalog, &attached, is_new,
+    ))
+    .await?;
     inherit::add_all(ddl, &parent, name, stop).await
 }
 
-/// Fails with 23514 unless all rows of a locked table are within its bounds.
-async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> Result<()> {
-    let table = ddl.catalog().require(name)?.clone();
-    let check = ddl.bind(|context| PartitionCheck::new(&table, context))?;
+/// Fails with 23514 unless all rows of a locked table are within its bounds. The collection `rows` has these rows.
+async fn check_rows(
+    ddl: &DdlContext,
+    table: &Arc<Collection>,
+    rows: nodedb_types::CollectionId,
+    is_default: bool,
+) -> Result<()> {
+    let name = &table.name;
+    let check = ddl.bind(|context| PartitionCheck::new(table, context))?;
     let columns = check
         .columns
         .iter()
@@ -335,8 +359,8 @@ async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> 
     } else {
         format!("partition constraint of relation \"{name}\" is violated by some row")
     };
-    entries::for_each_batch(ddl, table.id, columns.collect(), async |batch| {
-        let routines = ddl.context.rules_of(&table);
+    entries::for_each_batch(ddl, rows, columns.collect(), async |batch| {
+        let routines = ddl.context.rules_of(table);
         let holds = check.holds(&batch, &routines).await?;
         ddl.worker().runtime.yield_now().await;
         if holds {
@@ -394,7 +418,8 @@ async fn detach(
         let table = ddl.catalog().require(name)?.clone();
         trigger::replace_copies(ddl, (&parent, table), (&copies, &[]), stop).await?;
     }
-    Ok(())
+    let detached = ddl.catalog().require(name)?.id;
+    Box::pin(stream_history::record_detached(ddl, &parent, detached)).await
 }
 
 /// Runs `ALTER INDEX … ATTACH PARTITION`, which only checks that the partition's `index` matches the index `parent`. No
@@ -458,9 +483,16 @@ pub async fn alter(
 ) -> Result<Outcome> {
     match &operation {
         Operation::Attach(table, Some(bound)) => {
-            return attach(ddl, name, &ddl.catalog().relation(table)?, bound, stop)
-                .await
-                .map(|()| Outcome::Done);
+            return attach(
+                ddl,
+                name,
+                &ddl.catalog().relation(table)?,
+                bound,
+                false,
+                stop,
+            )
+            .await
+            .map(|()| Outcome::Done);
         }
         Operation::Attach(..) => return Err(wrong_kind(format!("\"{name}\" is not an index"))),
         Operation::Detach(table) => {

@@ -19,6 +19,9 @@ use super::{Incremental, OF_OWNER};
 use crate::bind::Binder;
 use crate::context::BindContext;
 
+/// The end of the names of these checks.
+const SUFFIX: &str = "_computable";
+
 /// What a query computes from each row of its only scan, in terms of that scan's columns.
 #[derive(Default)]
 struct PerRow {
@@ -108,10 +111,12 @@ pub(in crate::bind) fn write_checks(
     if !binder.context.session.inputs.is_restricted {
         return Vec::new();
     }
+    let catalog = binder.context.catalog.clone();
+    let above = std::iter::successors(Some(target.collection.clone()), |own| catalog.parent(own));
+    let names = Vec::from_iter(above.map(|own| own.name.clone()));
     let reads_target = |view: &Arc<Collection>| {
         view.materialized.as_ref().is_some_and(|own| {
-            let is_source =
-                matches!(&own.reads[..], [(name, _)] if *name == target.collection.name);
+            let is_source = matches!(&own.reads[..], [(name, _)] if names.contains(name));
             own.consumer.is_some() && own.is_populated && is_source
         })
     };
@@ -120,9 +125,14 @@ pub(in crate::bind) fn write_checks(
         let holds = check(binder, &view, target)?;
         // Several updates could find a hidden value by the overflows that it causes (S1).
         let is_safe = !keeps_values || may_read(binder, target, &holds);
-        is_safe.then(|| (format!("{}_computable", view.name), holds))
+        is_safe.then(|| (format!("{}{SUFFIX}", view.name), holds))
     };
     views.filter(reads_target).filter_map(check).collect()
+}
+
+/// Whether a check of a write to `table` is one of [`write_checks`].
+pub(in crate::bind) fn is_write_check(table: &Collection, name: &str) -> bool {
+    name.ends_with(SUFFIX) && table.checks.iter().all(|own| own.name != name)
 }
 
 /// Whether the session's role may read the plain values of the columns of `target` that `e` reads. Through a
@@ -157,15 +167,19 @@ fn check(binder: &mut Binder<'_>, view: &Collection, target: &Scan) -> Option<Ex
     let fails = fails(&view)?;
     binder.statement.rows.pins.append(&mut view.types);
     let scan = &view.scans.first()?.0;
-    let is_stored = |(id, _): &(ColumnId, DataType)| scan.position(*id).is_some();
+    // The target may be a partition of the view's source.
+    let position = |id: ColumnId| match scan.position(id)? {
+        at if scan.collection.id == target.collection.id => Some(at),
+        at => target.collection.column(&scan.collection.columns[at].name),
+    };
+    let is_stored = |(id, _): &(ColumnId, DataType)| position(*id).is_some();
     if !fails.columns().iter().all(is_stored) {
         return None;
     }
     Some(fails.negate().replace(&|part| match part {
-        Expr::Column { id, data_type, .. } => Some(Expr::column(
-            target.columns[scan.position(*id)?],
-            *data_type,
-        )),
+        Expr::Column { id, data_type, .. } => {
+            Some(Expr::column(target.columns[position(*id)?], *data_type))
+        }
         Expr::Call {
             function, returns, ..
         } if OF_OWNER.contains(&function.name) => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use nodedb_bridge::leaf_set::{Leaf, LeafSet};
 use nodedb_types::partition::Bound;
 use nodedb_types::schema::Reference;
 use nodedb_types::{Collection, CollectionId};
@@ -53,13 +54,21 @@ impl Snapshot {
         self.collection_by_id(*self.trees.partitioned.get(&parent)?)
     }
 
+    /// Iterates over the partitioned tables above `table`, from its parent to the root.
+    pub fn ancestors(
+        &self,
+        table: &Collection,
+    ) -> impl Iterator<Item = &Arc<Collection>> + use<'_> {
+        std::iter::successors(self.parent(table), move |own| self.parent(own))
+    }
+
     /// Iterates over the foreign keys that can refer to rows of `table`, each with its referencing table. These are the
     /// keys to the table itself, and to the partitioned tables above it.
     pub fn references_reaching(
         &self,
         table: &Collection,
     ) -> impl Iterator<Item = (&Arc<Collection>, &Reference)> + use<'_> {
-        let above = std::iter::successors(self.parent(table), move |own| self.parent(own));
+        let above = self.ancestors(table);
         let ids = std::iter::once(table.id).chain(above.map(|own| own.id));
         ids.flat_map(move |id| self.references_to(id))
     }
@@ -96,6 +105,26 @@ impl Snapshot {
             at += 1;
         }
         all
+    }
+
+    /// Returns the id of a table, and those of the partitions below it.
+    pub fn tree_of(&self, table: CollectionId) -> Vec<CollectionId> {
+        let below = self.collection_by_id(table).into_iter();
+        let below = below.flat_map(|own| self.descendants(own));
+        let all = std::iter::once(table).chain(below.map(|own| own.id));
+        all.collect()
+    }
+
+    /// Returns the tables that hold the rows of `table`: its partitions at the lowest level, or the table itself.
+    pub fn leaves<'c>(&'c self, table: &'c Collection) -> impl Iterator<Item = &'c Collection> {
+        let below = self.descendants(table).into_iter().map(|own| &**own);
+        below.chain([table]).filter(|own| !own.is_partitioned())
+    }
+
+    /// Returns the leaves of a table, with the positions of its columns in each.
+    pub fn leaves_of(&self, table: &Collection) -> LeafSet {
+        let leaves = self.leaves(table);
+        leaves.map(|leaf| Leaf::new(table, leaf)).collect()
     }
 
     /// Returns all partition bounds that decide which rows a table accepts: its own and those of its ancestors. If the

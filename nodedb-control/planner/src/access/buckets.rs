@@ -12,7 +12,7 @@ const MICROS_MAX: i64 = 1 << 57;
 
 /// Derives range conditions on a time column `t` from a comparison of `time_bucket(width, t)` or `date_trunc(unit, t)` with
 /// a constant.
-pub(super) fn implied(condition: &Expr) -> Option<Vec<Expr>> {
+pub(crate) fn implied(condition: &Expr) -> Option<Vec<Expr>> {
     let Expr::Compare(op, bucket, bound) = condition else {
         return None;
     };
