@@ -58,7 +58,7 @@ pub(super) async fn vacuum(
         if start().is_ok() {
             timed(session, deadline, vacuum::plain(worker)).await?;
             if owns_all {
-                deadline.guard(sweep::now(worker)).await?;
+                deadline.guard(sweep::for_vacuum(worker)).await?;
             }
         } else {
             let message = "skipping VACUUM because this role has run it too often";
@@ -84,7 +84,9 @@ pub(super) async fn vacuum(
     };
     let retained = timed(session, deadline, vacuum::full(worker, &scopes)).await?;
     notices.extend(of_files(session, &retained));
-    deadline.guard(sweep::now(worker)).await?;
+    if owns_all {
+        deadline.guard(sweep::for_vacuum(worker)).await?;
+    }
     notices.extend(deadline.guard(of_file_sets(session, &scopes)).await??);
     notices.extend(deadline.guard(of_copies(session, &tables)).await??);
     // The planner's statistics are only in memory, but `pg_stats` shows their values.

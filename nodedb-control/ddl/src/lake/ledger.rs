@@ -1,7 +1,7 @@
 //! Enters folders of a tablespace in `sys.file_sets`, so that a sweep can delete them when nothing names them (H6).
 //!
 //! 1. [`begin`] commits the row before the first file is written. So no crash leaves files without a row.
-//! 2. The row is marked as committed inside the transaction. For cold rows [`commit_cold`] does that, and only then do they
+//! 2. The row is marked as committed inside the transaction. For cold rows [`commit_set`] does that, and only then do they
 //!    wait for `keep`. So the files of an attempt that was given up are deleted soon.
 //! 3. The transaction holds the folder in memory, until its changes of the catalog are published or undone.
 
@@ -63,8 +63,8 @@ pub async fn begin(
 }
 
 /// Marks a file set that this transaction has written as committed, and records its size. Call it before a table names the
-/// set. It serves copies too.
-pub async fn commit_cold(ddl: &DdlContext, set: &FileSet) -> Result<()> {
+/// set.
+pub async fn commit_set(ddl: &DdlContext, set: &FileSet) -> Result<()> {
     let entry = read(ddl, &set.location).await?;
     let entry = Entry {
         is_committed: true,

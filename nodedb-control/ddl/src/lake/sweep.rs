@@ -13,10 +13,9 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use futures::channel::oneshot;
-use futures::future::LocalBoxFuture;
+use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::runtime;
-use nodedb_transaction::background::{BackgroundJob, JobContext};
 use nodedb_transaction::catalog::file_set::{Entry, keep_name};
 use nodedb_transaction::catalog::system::{COUNTERS, FILE_SETS};
 use nodedb_transaction::node::ledger::{Progress, Retry};
@@ -38,27 +37,30 @@ const SEARCH_NS: u64 = 60_000_000_000;
 /// How long `VACUUM` waits for its sweep, because it must not depend on the store (O1).
 const VACUUM_WAIT_NS: u64 = 5_000_000_000;
 
-/// The background job that deletes file sets.
-pub struct Sweep;
-
-impl BackgroundJob for Sweep {
-    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
-        Box::pin(async move { sweep(&context.worker, false, &|| context.must_stop()).await })
-    }
+/// Runs a sweep for the background job.
+pub async fn run(worker: &Rc<Worker>, must_stop: &dyn Fn() -> bool) -> Result<()> {
+    let mut progress = worker.node.ledger.sweeping.lock().await;
+    sweep(worker, &mut progress, false, must_stop).await
 }
 
 /// Runs a sweep for `VACUUM`, also for folders whose last deletion has failed. The sweep goes on in the background if it
 /// takes long. It does nothing on a follower, or while the jobs of a restored copy are held.
-pub fn now(worker: &Rc<Worker>) -> LocalBoxFuture<'_, ()> {
+pub fn for_vacuum(worker: &Rc<Worker>) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
         let node = &worker.node;
         if node.is_following() || node.sessions.consumers.held.database().is_some() {
             return;
         }
-        let ((done, ended), own) = (oneshot::channel(), worker.clone());
+        let ((mut done, ended), own) = (oneshot::channel(), worker.clone());
         worker.runtime.spawn(Box::pin(async move {
+            // It waits for its turn only as long as `VACUUM` does, so sweeps do not pile up while the store hangs (B1).
+            let turn = own.node.ledger.sweeping.lock();
+            let Either::Left((mut progress, _)) = select(turn, done.cancellation()).await else {
+                return;
+            };
+            let must_stop = || own.node.shutdown.has_begun();
             // The job meets the same failure, and logs it. `VACUUM` may have stopped waiting.
-            let _ = done.send(sweep(&own, true, &|| own.node.shutdown.has_begun()).await);
+            let _ = done.send(sweep(&own, &mut progress, true, &must_stop).await);
         }));
         let until_ns = worker.runtime.now_ns() + VACUUM_WAIT_NS;
         runtime::until(&*worker.runtime, Some(until_ns), ended).await;
@@ -66,10 +68,14 @@ pub fn now(worker: &Rc<Worker>) -> LocalBoxFuture<'_, ()> {
 }
 
 /// Takes each folder as far as it can go now. It must not be dropped, because a release must end before its claim does.
-async fn sweep(worker: &Rc<Worker>, is_hurried: bool, must_stop: &dyn Fn() -> bool) -> Result<()> {
+async fn sweep(
+    worker: &Rc<Worker>,
+    progress: &mut Progress,
+    is_hurried: bool,
+    must_stop: &dyn Fn() -> bool,
+) -> Result<()> {
     let ledger = &worker.node.ledger;
-    let mut progress = ledger.sweeping.lock().await;
-    let Some(entries) = read(worker, &mut progress, is_hurried).await? else {
+    let Some(entries) = read(worker, progress, is_hurried).await? else {
         return Ok(());
     };
     let own = entries.iter().filter(|entry| ledger.owns(entry));
@@ -78,7 +84,7 @@ async fn sweep(worker: &Rc<Worker>, is_hurried: bool, must_stop: &dyn Fn() -> bo
     ledger.released_bytes.store(bytes, Relaxed);
     let (mut outcome, mut failed) = (Ok(()), BTreeSet::new());
     let mut due = deletable(&worker.node, &released)?;
-    progress.is_waiting = !due.is_empty() || released.iter().any(|own| own.kept_us().is_some());
+    progress.is_waiting = (released.iter()).any(|own| is_due_soon(&worker.node, own, progress));
     let (now_ns, retries) = (worker.runtime.now_ns(), &mut progress.retries);
     let is_paused = |retry: &Retry| retry.due_ns > now_ns && !is_hurried;
     due.retain(|entry| !retries.get(&entry.location).is_some_and(is_paused));
@@ -202,6 +208,15 @@ async fn mark(worker: &Rc<Worker>) -> Result<Vec<Entry>> {
 fn has_aged(node: &Node, at: CommitTs, age_us: i64) -> bool {
     let (newest, times) = (node.clock.now(), node.clock.wall_times());
     age_us == 0 || at <= times.aged(age_us, times.unix_us(newest), Downtime::Ignored)
+}
+
+/// Whether a released folder may become due before the next search, which finds the others.
+fn is_due_soon(node: &Node, entry: &Entry, progress: &Progress) -> bool {
+    let kept = entry.released.zip(entry.kept_us());
+    let search_us = (SEARCH_NS / 1000) as i64;
+    let retry = progress.retries.get(&entry.location);
+    kept.is_some_and(|(at, us)| has_aged(node, at, (us - search_us).max(0)))
+        && retry.is_none_or(|retry| retry.due_ns < progress.due_ns)
 }
 
 /// Returns those of the released `entries` whose files may be deleted now.

@@ -43,7 +43,7 @@ pub struct Progress {
     /// When the search is repeated although nothing has changed, in nanoseconds of the monotonic clock.
     pub due_ns: u64,
     pub has_rows: bool,
-    /// Whether a released folder waits for its deletion.
+    /// Whether a released folder may become due for deletion before that.
     pub is_waiting: bool,
     /// By the location of the folder.
     pub retries: BTreeMap<String, Retry>,

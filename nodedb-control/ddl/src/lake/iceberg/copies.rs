@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::consumer::shown;
 use nodedb_transaction::catalog::object::Object;
 use nodedb_transaction::catalog::system::ICEBERG;
 use nodedb_transaction::node::job::Job;
 use nodedb_transaction::persist::changed::newest_commits;
 use nodedb_transaction::transaction::{CommitCounter, StatementContext, Transaction};
-use nodedb_types::file_set::{Cold, Field, FileSet, Tablespace};
+use nodedb_types::file_set::{Field, FileSet, Tablespace};
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Result, SqlState};
 
@@ -90,12 +91,13 @@ impl<'r> Copier<'r> {
 
     /// Returns and holds a set that has the leaf's rows, if there is one. `newest` is the leaf's newest commit.
     async fn existing(&self, leaf: &Collection, newest: CommitTs) -> Result<Option<FileSet>> {
-        if changes_without_commits(leaf) {
+        // Rows expire without a commit.
+        if leaf.expiry().is_some() {
             return Ok(None);
         }
         let catalog = &self.moment.catalog;
         if let Some(cold) = &leaf.properties.cold
-            && has_columns(catalog, leaf, cold)?
+            && has_columns(catalog, leaf, &cold.set, &cold.positions)?
         {
             self.hold(&cold.set).await?;
             return Ok(Some(cold.set.clone()));
@@ -106,21 +108,18 @@ impl<'r> Copier<'r> {
         let setup = self.ddl.worker().node.ledger.setup()?;
         // The database from which this one was restored may delete its own copies at any time.
         let own = format!("{}/{:016x}/", self.tablespace.location, setup.writer);
-        let mut types = copy.files.positions.iter().zip(&copy.types);
-        let is_right = copy.files.set.location.starts_with(&own)
+        let mut types = copy.positions.iter().zip(&copy.types);
+        let is_right = copy.set.location.starts_with(&own)
             && (newest <= copy.snapshot || setup.reuses_stale_copies)
             && types.all(|(at, of)| leaf.columns[*at].is_hidden || self.type_at(leaf, *at) == *of)
-            && has_columns(catalog, leaf, &copy.files)?;
-        let is_held = is_right && ledger::hold(self.ddl, &copy.files.set.location).await?;
-        Ok(is_held.then(|| copy.files.set.clone()))
+            && has_columns(catalog, leaf, &copy.set, &copy.positions)?;
+        let is_held = is_right && ledger::hold(self.ddl, &copy.set.location).await?;
+        Ok(is_held.then(|| copy.set.clone()))
     }
 
     async fn hold(&self, set: &FileSet) -> Result<()> {
-        if ledger::hold(self.ddl, &set.location).await? {
-            return Ok(());
-        }
-        let message = "could not serialize access due to a concurrent schema change";
-        Err(Failure::new(SqlState::SerializationFailure, message))
+        let is_held = ledger::hold(self.ddl, &set.location).await?;
+        is_held.then_some(()).ok_or_else(disturbed)
     }
 
     /// A hash of the type of the leaf's column at position `at`.
@@ -147,7 +146,7 @@ impl<'r> Copier<'r> {
             Ok(set) => transaction.commit(context).await.map(|()| set),
             Err(failure) => {
                 transaction.roll_back().await;
-                Err(failure)
+                Err(naming(leaf, failure))
             }
         }
     }
@@ -161,7 +160,7 @@ impl<'r> Copier<'r> {
     ) -> Result<FileSet> {
         let location = ledger::begin(own, self.tablespace, Purpose::Copy, leaf).await?;
         let set = export::write_at(own, Some(self.moment), leaf, &location, stop).await?;
-        ledger::commit_cold(own, &set).await?;
+        ledger::commit_set(own, &set).await?;
         self.hold(&set).await?;
         let fields = export::fields_of(&self.moment.catalog, leaf);
         let positions = Vec::from_iter(fields.iter().map(|(at, _)| *at));
@@ -169,7 +168,8 @@ impl<'r> Copier<'r> {
             collection: leaf.id,
             snapshot: self.moment.snapshot.snapshot(),
             types: positions.iter().map(|at| self.type_at(leaf, *at)).collect(),
-            files: Cold { set, positions },
+            set,
+            positions,
         };
         if let Some(old) = self.earlier.get(&leaf.id) {
             own.write(ICEBERG, vec![old.deletion(own.worker())?])
@@ -177,19 +177,36 @@ impl<'r> Copier<'r> {
         }
         own.write(ICEBERG, vec![copy.insertion(own.worker())?])
             .await?;
-        Ok(copy.files.set)
+        Ok(copy.set)
     }
 }
 
-/// Whether the same stored rows can read differently later: they expire, or show the names of objects.
-fn changes_without_commits(leaf: &Collection) -> bool {
-    leaf.expiry().is_some() || leaf.has_object_names()
+/// The failure of an attempt that a schema change has disturbed.
+pub(super) fn disturbed() -> Failure {
+    let message = "could not serialize access due to a concurrent schema change";
+    Failure::new(SqlState::SerializationFailure, message)
 }
 
-/// Whether a reader that finds columns by their field ids gets the leaf's values from `files`. It reads NULL for an id that
-/// the files lack, because format version 2 has no defaults.
-fn has_columns(catalog: &Snapshot, leaf: &Collection, files: &Cold) -> Result<bool> {
-    let stored = files.set.fields.iter().zip(&files.positions);
+/// Adds the leaf to the failure of its copy. One table fails the whole refresh, so its user must learn which.
+fn naming(leaf: &Collection, failure: Failure) -> Failure {
+    let failure = failure.with_context(format!("copying table {} for Iceberg", shown(&leaf.name)));
+    if !failure.is_data_exception() {
+        return failure;
+    }
+    failure.with_hint(
+        "Change the value and forbid it with a CHECK constraint, or stop publishing the table with RESET (iceberg).",
+    )
+}
+
+/// Whether a reader that finds columns by their field ids gets the leaf's values from `set`. It reads NULL for an id that
+/// the files lack, because format version 2 has no defaults. `positions` are those of the set's fields in the leaf.
+fn has_columns(
+    catalog: &Snapshot,
+    leaf: &Collection,
+    set: &FileSet,
+    positions: &[usize],
+) -> Result<bool> {
+    let stored = set.fields.iter().zip(positions);
     let by_id = BTreeMap::from_iter(stored.map(|(id, at)| (*id, *at)));
     let added = leaf.added.as_deref().map(RowView::new).transpose()?;
     let has_default = |at: usize| match &added {
@@ -199,7 +216,7 @@ fn has_columns(catalog: &Snapshot, leaf: &Collection, files: &Cold) -> Result<bo
     for (at, Field { id, .. }) in export::fields_of(catalog, leaf) {
         let is_right = match by_id.get(&id) {
             Some(stored) => *stored == at,
-            None => !files.positions.contains(&at) && !has_default(at)?,
+            None => !positions.contains(&at) && !has_default(at)?,
         };
         if !is_right {
             return Ok(false);

@@ -13,6 +13,7 @@ use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
 use crate::change::DdlContext;
+use crate::lake::export;
 use crate::locks;
 use crate::stop::Stop;
 
@@ -54,15 +55,6 @@ pub fn published(catalog: &Snapshot) -> impl Iterator<Item = &Arc<Collection>> {
     all.filter(|table| table.properties.iceberg.is_some())
 }
 
-/// Returns the tables that hold the rows of `table`: its partitions at the lowest level, or the table itself.
-pub(super) fn leaves<'c>(
-    catalog: &'c Snapshot,
-    table: &'c Arc<Collection>,
-) -> Vec<&'c Arc<Collection>> {
-    let all = std::iter::once(table).chain(catalog.descendants(table));
-    all.filter(|own| !own.is_partitioned()).collect()
-}
-
 /// Returns the published tables whose rows and columns `who` may all read in SQL, by their Iceberg names.
 pub fn readable<'c>(
     catalog: &'c Snapshot,
@@ -79,18 +71,12 @@ fn reads_whole(catalog: &Snapshot, table: &Collection, who: &Authority) -> bool 
     let of_column = |at| access.allows_part(Part::Column(at), who);
     let selects = access.allows(ObjectKind::Table, who).has(Privilege::Select)
         || table.shown().next().is_some()
-            && columns(table).all(|at| of_column(at).has(Privilege::Select));
+            && export::columns(table).all(|at| of_column(at).has(Privilege::Select));
     selects
         && on_schema.is_some_and(|own| own.has(Privilege::Usage))
         && !who.is_restricted
         && !table.policies.hold_for(access, who)
         && !table.masks_any(who)
-}
-
-/// Iterates over the positions of the columns that other engines see: those of `SELECT *`, and a collection's documents.
-fn columns(table: &Collection) -> impl Iterator<Item = usize> {
-    let hidden = table.document().filter(|at| table.columns[*at].is_hidden);
-    table.shown().map(|(at, _)| at).chain(hidden)
 }
 
 /// Counts what hides rows or values of a table from some roles.
@@ -99,18 +85,31 @@ fn protections(table: &Collection) -> usize {
     usize::from(policies.is_enabled) + policies.all.len() + table.declared_masks().count()
 }
 
+/// Iterates over the other tables that show rows of `table`: those above it, and the partitions below it.
+fn relatives<'c>(
+    catalog: &'c Snapshot,
+    table: &Collection,
+) -> impl Iterator<Item = &'c Arc<Collection>> + use<'c> {
+    catalog.ancestors(table).chain(catalog.descendants(table))
+}
+
+/// Whether the table or one of its relatives hides rows or values from some roles.
+fn is_protected(catalog: &Snapshot, table: &Collection) -> bool {
+    protections(table) > 0 || relatives(catalog, table).any(|own| protections(own) > 0)
+}
+
 fn needs_superuser(table: &Collection) -> Failure {
     let name = &table.name;
     let message = format!(
         "must be superuser to publish table \"{name}\" with row policies or masks to Iceberg"
     );
     Failure::new(SqlState::InsufficientPrivilege, message)
-        .with_detail("Other engines read its files, to which policies and masks do not apply.")
+        .with_detail("Other engines read its files, to which policies and masks do not apply. Those of its partitions and parents count too.")
         .with_hint("Remove the table's option with RESET (iceberg), or ask a superuser.")
 }
 
 /// Fails with 42501 unless `who` owns the table. A table with row policies or masks needs a superuser.
-pub(super) fn may_publish(table: &Collection, who: &Authority) -> Result<()> {
+pub(super) fn may_publish(catalog: &Snapshot, table: &Collection, who: &Authority) -> Result<()> {
     if !table.access.is_owned_by(who) {
         let message = format!("must be owner of {} {}", table.kind_name(), table.name);
         Err(
@@ -118,7 +117,7 @@ pub(super) fn may_publish(table: &Collection, who: &Authority) -> Result<()> {
                 "A refresh publishes every table of the database that has the option iceberg.",
             ),
         )
-    } else if protections(table) > 0 && !who.is_superuser {
+    } else if !who.is_superuser && is_protected(catalog, table) {
         Err(needs_superuser(table))
     } else {
         Ok(())
@@ -151,15 +150,41 @@ pub(crate) async fn check_statement(
 ) -> Result<()> {
     let command = &ddl.command;
     let changes = (command.transaction.schema).since(command.transaction_ref.command);
+    let mut in_trees = Vec::new();
     for change in changes {
-        if let Change::MakeCollection(table) | Change::ChangeCollection(table) = change
-            && table.properties.iceberg.is_some()
+        let (Change::MakeCollection(table) | Change::ChangeCollection(table)) = change else {
+            continue;
+        };
+        if table.properties.iceberg.is_some() {
+            check_change(ddl, earlier(before, &table), &table, stop).await?;
+        }
+        if table.is_partitioned() || table.properties.partition.is_some() {
+            in_trees.push(table);
+        }
+    }
+    if in_trees.is_empty() || ddl.who().is_superuser {
+        return Ok(());
+    }
+    // A published table can also become protected through a relative, or by being attached.
+    let catalog = ddl.catalog();
+    let affected = in_trees
+        .iter()
+        .flat_map(|own| relatives(&catalog, own).chain([own]));
+    let affected = affected.filter(|own| own.properties.iceberg.is_some());
+    for table in BTreeMap::from_iter(affected.map(|own| (own.id, own))).into_values() {
+        if is_protected(&catalog, table)
+            && !earlier(before, table).is_some_and(|old| is_protected(before, old))
         {
-            let old = published(before).find(|old| old.first_id() == table.first_id());
-            check_change(ddl, old.map(|old| &**old), &table, stop).await?;
+            return Err(needs_superuser(table));
         }
     }
     Ok(())
+}
+
+/// Returns the definition of `table` in the catalog `before`, if it was published then.
+fn earlier<'c>(before: &'c Snapshot, table: &Collection) -> Option<&'c Collection> {
+    let old = published(before).find(|old| old.first_id() == table.first_id());
+    old.map(|old| &**old)
 }
 
 /// `old` is the table's earlier definition, if it was published.
@@ -178,7 +203,7 @@ async fn check_change(
         None if who.is_superuser => {}
         None => {
             writable(&ddl.catalog(), &who)?;
-            may_publish(table, &who)?;
+            may_publish(&ddl.catalog(), table, &who)?;
         }
         Some(old) if protections(table) > protections(old) && !who.is_superuser => {
             return Err(needs_superuser(table));

@@ -6,7 +6,7 @@
 //!    been read, it goes back to step 2. The copies that it has finished stay.
 //! 4. It writes each table's metadata. Its commit publishes them together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nodedb_expr::catalog::file_sets::IcebergSnapshot;
@@ -21,7 +21,7 @@ use nodedb_types::file_set::{Field, Tablespace};
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
-use super::copies::{Copier, Sets};
+use super::copies::{Copier, Sets, disturbed};
 use super::option;
 use super::state::{self, Current, Retained};
 use crate::change::DdlContext;
@@ -33,6 +33,8 @@ use crate::stop::Stop;
 
 /// The pause after the first attempt that a schema change has disturbed, in nanoseconds. It doubles with each attempt.
 const PAUSE_NS: u64 = 2_000_000;
+/// How often a refresh begins again because its snapshot has become too old. Each such attempt may upload much in vain.
+const TOO_OLD_RETRIES_MAX: u32 = 2;
 
 /// Runs `REFRESH ICEBERG` in a transaction of its own, and returns the number of the refresh.
 pub async fn run(ddl: &DdlContext, stop: &mut Stop) -> Result<u64> {
@@ -56,13 +58,13 @@ pub async fn run(ddl: &DdlContext, stop: &mut Stop) -> Result<u64> {
 fn check_tables(ddl: &DdlContext, catalog: &Snapshot) -> Result<()> {
     let who = ddl.who();
     for table in option::published(catalog) {
-        option::may_publish(table, &who)?;
+        option::may_publish(catalog, table, &who)?;
         if table.materialized.iter().any(|view| !view.is_populated) {
             let name = &table.name;
             let message = format!("materialized view \"{name}\" has not been populated");
             return Err(
                 Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-                    .with_hint("Use the REFRESH MATERIALIZED VIEW command."),
+                    .with_hint("Use the REFRESH MATERIALIZED VIEW command, or RESET (iceberg)."),
             );
         }
     }
@@ -75,17 +77,17 @@ async fn refresh(
     job: &Job,
     stop: &mut Stop,
 ) -> Result<u64> {
-    let (worker, mut attempts) = (ddl.worker(), 0);
-    let is_transient = |code| {
-        matches!(
-            code,
-            SqlState::SerializationFailure | SqlState::SnapshotTooOld
-        )
-    };
+    let (worker, mut attempts, mut too_old) = (ddl.worker(), 0, 0);
     let gathered = loop {
-        match Box::pin(gather(ddl, tablespace, job, stop)).await {
-            Err(failure) if is_transient(failure.code()) && attempts < STATEMENT_RETRIES_MAX => {}
-            gathered => break gathered?,
+        let failure = match Box::pin(gather(ddl, tablespace, job, stop)).await {
+            Ok(gathered) => break gathered,
+            Err(failure) => failure,
+        };
+        match failure.code() {
+            _ if attempts == STATEMENT_RETRIES_MAX => return Err(failure),
+            SqlState::SerializationFailure => {}
+            SqlState::SnapshotTooOld if too_old < TOO_OLD_RETRIES_MAX => too_old += 1,
+            _ => return Err(failure),
         }
         let until_ns = worker.runtime.now_ns() + (PAUSE_NS << attempts);
         stop.unless(worker.runtime.sleep_until(until_ns)).await?;
@@ -111,9 +113,9 @@ fn definitions(catalog: &Snapshot) -> impl Iterator<Item = &Arc<Collection>> {
 /// Takes an MVCC snapshot, and a catalog in which the published tables are as they were at that snapshot.
 ///
 /// A catalog is published a moment after its commit. So the one from before the snapshot may be too old, and the one from
-/// after the wait too new. If they agree, both are right.
+/// after the wait too new. If they agree, both are right. Fails with 40001 if they keep differing.
 async fn take_moment(worker: &Worker, stop: &mut Stop) -> Result<Moment> {
-    loop {
+    for _ in 0..=STATEMENT_RETRIES_MAX {
         let (catalog, snapshot) = (worker.catalog.load(), worker.slot.acquire());
         let commits = &worker.node.stream_commits;
         let published = commits.published(ANY_STREAM, snapshot.snapshot());
@@ -127,6 +129,7 @@ async fn take_moment(worker: &Worker, stop: &mut Stop) -> Result<Moment> {
             return Ok(Moment { catalog, snapshot });
         }
     }
+    Err(disturbed())
 }
 
 /// The rows of all published tables at one moment.
@@ -186,11 +189,11 @@ impl Gathered {
         let oldest = earlier.first().map_or(number, |old| old.number);
         // Readers refuse snapshots whose times descend.
         let time_us = own.map_or(self.time_us, |old| old.time_us.max(self.time_us));
-        let leaves = option::leaves(&self.catalog, table).into_iter();
+        let leaves = self.catalog.leaves(table);
         let sets = Vec::from_iter(leaves.map(|leaf| self.sets[&leaf.id].clone()));
         let folder = ledger::begin(ddl, tablespace, Purpose::Metadata, table).await?;
-        let mut locations = Vec::from_iter(sets.iter().map(|set| set.location.clone()));
-        locations.push(folder.clone());
+        let locations = BTreeSet::from_iter(sets.iter().map(|set| set.location.clone()));
+        let (mut writes, replaced) = state::replace_sets(worker, id, number, &locations).await?;
         let mut current = Current {
             number,
             time_us,
@@ -210,25 +213,22 @@ impl Gathered {
             sets,
             earlier: earlier.into_iter().map(|old| old.entry).collect(),
         };
-        let files = worker.node.file_sets()?;
-        let write = move || files.write_snapshot(&folder, &snapshot);
+        let (files, location) = (worker.node.file_sets()?, folder.clone());
+        let write = move || files.write_snapshot(&location, &snapshot);
         let metadata = offload(worker, &ddl.context.deadline, write).await?;
         current.location = metadata.location;
         let retained = Retained {
             number,
             time_us,
             entry: metadata.entry,
-            locations,
+            folder,
+            replaced,
         };
-        let writes = [
-            retained.insertion(worker, id),
-            current.insertion(worker, id, metadata.text),
-        ];
-        for write in writes
-            .into_iter()
-            .chain(previous.map(|old| old.deletion(worker, id)))
-        {
-            ddl.write(ICEBERG, vec![write?]).await?;
+        writes.push(retained.insertion(worker, id)?);
+        writes.push(current.insertion(worker, id, metadata.text)?);
+        writes.extend(previous.map(|old| old.deletion(worker, id)).transpose()?);
+        for write in writes {
+            ddl.write(ICEBERG, vec![write]).await?;
         }
         Ok(())
     }

@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | `copy/database/collection/snapshot` | a [`Copied`] leaf | |
 //! | `number/database/0/0` | the number of the last refresh | |
-//! | `snapshot/database/table/number` | the time of a [`Retained`] snapshot | its entry and its folders |
+//! | `sets/database/table/number` | | the folders of the newest snapshot's file sets |
+//! | `snapshot/database/table/number` | the time of a [`Retained`] snapshot | its entry, its folder and the sets that it has replaced |
 //! | `table/database/table/number` | the [`Current`] snapshot | the text of its metadata |
 //!
 //! A table is named by its first id. Except for the number, a row never changes and its key is never used again. So
@@ -19,7 +20,7 @@ use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::system::{ICEBERG, corrupt, text};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::persist::{parts, store};
-use nodedb_types::file_set::{Cold, FileSet};
+use nodedb_types::file_set::FileSet;
 use nodedb_types::{CollectionId, CommitTs, DatabaseId, Failure, Result, Value};
 use serde_json::{Value as Json, from_value, json};
 
@@ -33,6 +34,7 @@ const SNAPSHOTS_MAX: usize = 1500;
 /// The kinds of rows, in the order of their keys.
 const COPY: &str = "copy";
 const NUMBER: &str = "number";
+const SETS: &str = "sets";
 const SNAPSHOT: &str = "snapshot";
 const TABLE: &str = "table";
 
@@ -69,7 +71,7 @@ impl Key {
         let [kind, database, table, number] = Vec::from_iter(key.split('/'))[..] else {
             return None;
         };
-        let mut kinds = [COPY, NUMBER, SNAPSHOT, TABLE].into_iter();
+        let mut kinds = [COPY, NUMBER, SETS, SNAPSHOT, TABLE].into_iter();
         Some(Key {
             kind: kinds.find(|own| *own == kind)?,
             database: DatabaseId(u32::from_str_radix(database, 16).ok()?),
@@ -128,7 +130,9 @@ pub(super) struct Copied {
     /// The id of the leaf. A rewrite gives it another one.
     pub collection: CollectionId,
     pub snapshot: CommitTs,
-    pub files: Cold,
+    pub set: FileSet,
+    /// For each field of the set, the position of its column in the leaf.
+    pub positions: Vec<usize>,
     /// For each field of the set, a hash of its type.
     pub types: Vec<u64>,
 }
@@ -139,7 +143,7 @@ impl Copied {
     }
 
     pub fn insertion(&self, worker: &Worker) -> Result<RowWrite> {
-        let summary = json!([self.files.set.to_json(), self.files.positions, self.types]);
+        let summary = json!([self.set.to_json(), self.positions, self.types]);
         store::row_write(ICEBERG, &self.key(worker).row(&summary, String::new()))
     }
 
@@ -154,7 +158,8 @@ impl Copied {
         Ok(Copied {
             collection: row.key.table,
             snapshot: CommitTs(row.key.number),
-            files: Cold { set, positions },
+            set,
+            positions,
             types,
         })
     }
@@ -187,24 +192,29 @@ pub(super) struct Retained {
     pub time_us: i64,
     /// What the metadata of later snapshots says about it.
     pub entry: String,
-    /// The folders of its metadata and of its file sets.
-    pub locations: Vec<String>,
+    /// The folder of its metadata.
+    pub folder: String,
+    /// The folders of the file sets that the previous snapshot has and this one lacks. Only the newest snapshot has a full
+    /// list, so the rows do not grow with the product of snapshots and partitions (B1).
+    pub replaced: Vec<String>,
 }
 
 impl Retained {
     pub fn insertion(&self, worker: &Worker, table: CollectionId) -> Result<RowWrite> {
-        let details = json!([self.entry, self.locations]).to_string();
+        let details = json!([self.entry, self.folder, self.replaced]).to_string();
         let row = Key::new(SNAPSHOT, worker, table, self.number).row(&json!(self.time_us), details);
         store::large_row_write(ICEBERG, &row)
     }
 
-    fn of(row: Row) -> Result<Retained> {
-        let (entry, locations) = serde_json::from_str(&row.details).map_err(|_| malformed())?;
+    fn of(row: &Row) -> Result<Retained> {
+        let (entry, folder, replaced) =
+            serde_json::from_str(&row.details).map_err(|_| malformed())?;
         Ok(Retained {
             number: row.key.number,
             time_us: row.summary.as_i64().ok_or_else(malformed)?,
             entry,
-            locations,
+            folder,
+            replaced,
         })
     }
 }
@@ -215,7 +225,28 @@ pub(super) async fn retained(worker: &Worker, table: CollectionId) -> Result<Vec
     let times = rows.iter().map(|row| row.summary.as_i64());
     let times = Vec::from_iter(times.chain([None]));
     let expired = expired_count(&times, settled_us(worker));
-    rows.into_iter().skip(expired).map(Retained::of).collect()
+    rows.iter().skip(expired).map(Retained::of).collect()
+}
+
+/// Returns the writes that make `sets` the folders of a table's newest snapshot, and the folders that it then no longer has.
+pub(super) async fn replace_sets(
+    worker: &Worker,
+    table: CollectionId,
+    number: u64,
+    sets: &BTreeSet<String>,
+) -> Result<(Vec<RowWrite>, Vec<String>)> {
+    let row = Key::new(SETS, worker, table, number).row(&Json::Null, json!(sets).to_string());
+    let (mut writes, mut replaced) = (vec![store::large_row_write(ICEBERG, &row)?], Vec::new());
+    for old in read(worker, range(SETS, worker, Some(table)), Details::With).await? {
+        writes.push(old.key.deletion()?);
+        replaced.extend(sets_of(&old)?);
+    }
+    replaced.retain(|own| !sets.contains(own));
+    Ok((writes, replaced))
+}
+
+fn sets_of(row: &Row) -> Result<Vec<String>> {
+    serde_json::from_str(&row.details).map_err(|_| malformed())
 }
 
 fn settled_us(worker: &Worker) -> i64 {
@@ -342,11 +373,24 @@ impl Metadata {
 /// Returns the folders that the retained snapshots and the copies of all databases name, as of one new MVCC snapshot.
 pub async fn named_locations(worker: &Worker) -> Result<BTreeSet<String>> {
     let before_tables = [Bound::Unbounded, Bound::Excluded(TABLE.into())];
-    let mut all = BTreeSet::new();
-    for row in read(worker, before_tables, Details::With).await? {
+    named_by(read(worker, before_tables, Details::With).await?)
+}
+
+/// Returns the folders that `rows` name. They must be in the order of their keys.
+fn named_by(rows: Vec<Row>) -> Result<BTreeSet<String>> {
+    let (mut all, mut previous) = (BTreeSet::new(), None);
+    for row in rows {
         match row.key.kind {
-            COPY => all.extend([Copied::of(row)?.files.set.location]),
-            SNAPSHOT => all.extend(Retained::of(row)?.locations),
+            COPY => all.extend([Copied::of(row)?.set.location]),
+            SETS => all.extend(sets_of(&row)?),
+            SNAPSHOT => {
+                let (snapshot, table) = (Retained::of(&row)?, (row.key.database, row.key.table));
+                all.insert(snapshot.folder);
+                // What the oldest snapshot has replaced belongs to one that has expired.
+                if previous.replace(table) == Some(table) {
+                    all.extend(snapshot.replaced);
+                }
+            }
             _ => {}
         }
     }
@@ -374,7 +418,8 @@ pub async fn expire(worker: &Worker) -> Result<()> {
         }
     }
     // The rows of tables go first, so that the catalog never offers a snapshot whose files may be deleted.
-    deletions.sort_by_key(|key| key.kind != TABLE);
+    // The lists of sets go last, because the snapshots rely on them.
+    deletions.sort_by_key(|key| (key.kind != TABLE, key.kind == SETS));
     for keys in deletions.chunks(parts::ROWS_AT_A_TIME) {
         let writes = keys.iter().map(Key::deletion).collect::<Result<_>>()?;
         store::write(worker, ICEBERG, writes).await?;
@@ -388,7 +433,7 @@ fn wanted_ids(catalog: &Snapshot, kind: &str) -> BTreeSet<CollectionId> {
     match kind {
         NUMBER => [CollectionId(0)].into(),
         COPY => {
-            let leaves = tables.flat_map(|table| option::leaves(catalog, table));
+            let leaves = tables.flat_map(|table| catalog.leaves(table));
             leaves.map(|leaf| leaf.id).collect()
         }
         _ => tables.map(|table| table.first_id()).collect(),
@@ -408,6 +453,31 @@ mod tests {
         assert_eq!(expired_count(&days(&[1, 2, 9, 10]), now_us), 2);
         assert_eq!(expired_count(&[Some(0), Some(1), None], now_us), 1);
         assert_eq!(expired_count(&[None; SNAPSHOTS_MAX + 2], now_us), 2);
+    }
+
+    #[test]
+    fn a_replaced_set_is_named_until_the_previous_snapshot_has_expired() -> Result<()> {
+        let row = |kind, table, number, details: Json| Row {
+            key: Key {
+                kind,
+                database: DatabaseId(1),
+                table: CollectionId(table),
+                number,
+            },
+            summary: json!(0),
+            details: details.to_string(),
+        };
+        let rows = vec![
+            row(SETS, 1, 3, json!(["c"])),
+            row(SNAPSHOT, 1, 2, json!(["", "m2", ["a"]])),
+            row(SNAPSHOT, 1, 3, json!(["", "m3", ["b"]])),
+            row(SNAPSHOT, 2, 3, json!(["", "n3", ["x"]])),
+        ];
+        assert_eq!(
+            Vec::from_iter(named_by(rows)?),
+            ["b", "c", "m2", "m3", "n3"]
+        );
+        Ok(())
     }
 
     #[test]
