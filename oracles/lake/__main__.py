@@ -8,11 +8,43 @@ import sys
 import time
 import traceback
 
+from . import catalog, damage, engines, growth, refreshes, restores, sql_files, types, waits
 from .trial import Lake, LazyStore
 
 # Each trial, and how often it runs in the short and in the long form. A trial gets a `Lake`, and may return a note.
 # One that needs Trino or Spark runs in neither form, but only when `--only` names it.
 TRIALS = [
+    (types.types, 1, 1),
+    (types.trino_types, 0, 0),
+    (types.large_values, 0, 1),
+    (sql_files.sql_files, 1, 1),
+    (damage.damage, 1, 1),
+    (waits.latency, 0, 1),
+    (waits.starvation, 1, 1),
+    (catalog.rights, 1, 1),
+    (catalog.evolution, 1, 1),
+    (catalog.table_kinds, 1, 1),
+    (catalog.races, 1, 1),
+    (engines.libraries, 1, 1),
+    (engines.trino, 0, 0),
+    (engines.spark, 0, 0),
+    (refreshes.refreshes, 1, 1),
+    (refreshes.leader_kills, 0, 1),
+    (refreshes.planted_faults, 0, 3),
+    (growth.growth, 0, 1),
+    (growth.aggregate, 1, 0),
+    (growth.year, 1, 1),
+    (growth.outage, 0, 1),
+    (restores.keep, 1, 1),
+    (restores.planted_deletion, 0, 0),
+    (restores.wrong_clock, 0, 1),
+    (restores.listing, 1, 1),
+    (restores.snapshots, 1, 1),
+    (restores.cursors, 1, 1),
+    (restores.unfinished, 1, 2),
+    (restores.restores, 1, 2),
+    (restores.copies, 1, 2),
+    (restores.failover, 0, 2),
 ]
 
 
@@ -25,6 +57,10 @@ def main():
     parser.add_argument("--short", action="store_true")
     parser.add_argument("--only", nargs="+", choices=[trial.__name__ for trial, _, _ in TRIALS])
     parser.add_argument("--times", type=int, help="runs each trial so often")
+    parser.add_argument("--scale", type=float, default=0.1, help="of TPC-H for Trino and Spark")
+    parser.add_argument(
+        "--gigabytes", type=float, default=2, help="local bytes that the trials growth and aggregate load at least"
+    )
     options, results = parser.parse_args(), []
     print(f"seed {options.seed}", flush=True)
     with contextlib.ExitStack() as outer:

@@ -9,6 +9,8 @@ import threading
 from buckets.trial import refusal, wait
 
 MEMORY_MB = 512
+# A consumer retains up to 1 GiB of the log.
+PEAK_BYTES_MAX = 1400 << 20
 # The defaults of these two depend on the size of the machine.
 SMALL_DISK = ["--checkpoint-log", "16MB", "--disk-reserve", "16MB"]
 SENSORS = 20
@@ -75,25 +77,27 @@ class Peak:
         threading.Thread(target=watch, daemon=True).start()
 
 
-def growth(lake):
-    """The table grows to ten times the peak of the data directory, within the memory, and keeps its aggregate."""
+def grow(lake, has_aggregate):
+    """Loads one day after another, until the table has `--gigabytes` and ten times the peak of the data directory."""
     is_short = lake.options.short
     connection = lake.session("--memory", f"{MEMORY_MB}MB", *SMALL_DISK, in_bucket=not is_short)
     server, series = lake.servers[0], Series(lake, connection, 1)
-    connection.execute(f"CREATE MATERIALIZED VIEW daily WITH (incremental) AS {DAILY}")
-    [view] = connection.execute("SELECT id FROM ndb_consumers WHERE kind = 'view'").fetchone()
+    if has_aggregate:
+        connection.execute(f"CREATE MATERIALIZED VIEW daily WITH (incremental) AS {DAILY}")
     peak, local, day = Peak(lake, server.data_dir), 0, midnight(3650)
-    while local < (2**20 if is_short else lake.options.gigabytes * 2**30):
+    while local < (2**20 if is_short else max(lake.options.gigabytes * 2**30, 10 * peak.bytes)):
+        assert peak.bytes < PEAK_BYTES_MAX, f"the data directory grows with the table: {peak.bytes} of {local} bytes"
         series.load(day, 1, 600 if is_short else 30_000)
         connection.execute("CHECKPOINT")
         local += connection.execute(f"SELECT pg_total_relation_size('readings_{day:%Y%m%d}')").fetchone()[0]
         series.maintain()
-        connection.execute(f"WAIT FOR CONSUMER {view}")
+        connection.execute("WAIT FOR CONSUMERS")
         day += datetime.timedelta(days=1)
     series.load(midnight(0), 1, 100)
     series.check()
-    connection.execute(f"WAIT FOR CONSUMER {view}")
-    assert sorted(connection.execute("TABLE daily")) == sorted(connection.execute(DAILY))
+    if has_aggregate:
+        connection.execute("WAIT FOR CONSUMERS")
+        assert sorted(connection.execute("TABLE daily")) == sorted(connection.execute(DAILY))
     memory, stored = server.status("VmHWM") >> 10, sum(lake.files().values())
     note = (
         f"{series.total[0]} rows, {local >> 20} MB as local bytes and {stored >> 20} MB in the tablespace; "
@@ -104,6 +108,16 @@ def growth(lake):
     # An empty data directory is larger than the table of the short form.
     assert is_short or local >= 10 * peak.bytes, note
     return note
+
+
+def growth(lake):
+    """The table outgrows the data directory, within the memory."""
+    return grow(lake, has_aggregate=False)
+
+
+def aggregate(lake):
+    """The same with a continuous aggregate, which equals its query. The log that it retains makes the peak larger."""
+    return grow(lake, has_aggregate=True)
 
 
 def year(lake):
