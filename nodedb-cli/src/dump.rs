@@ -28,6 +28,7 @@ mod search_path;
 mod storage;
 mod sync;
 mod table;
+mod tablespace;
 mod triggers;
 mod types;
 mod view_order;
@@ -212,6 +213,7 @@ async fn write_statements(
     out.append(&search_path::initial(dump)?)?;
     // A quoted body may name what comes later. It also gives definitions the room and the time that are kept for loads.
     out.command(Gap::After, "SET check_function_bodies = off")?;
+    out.append(&tablespace::read(client, dump).await?)?;
     out.append(&models.definitions)?;
     out.append(&schema.before)?;
     let (tables, sequences) = if dump.schema_only {

@@ -13,10 +13,11 @@ use nodedb_protocol::http::ReplyCleanup;
 use nodedb_redis::collect::{ItemCleanup, RespTables};
 use nodedb_services::analyze::AutoAnalyze;
 use nodedb_services::group::progress::GroupProgress;
+use nodedb_services::retention::Retention;
 use nodedb_services::retention::expiry::Expiry;
+use nodedb_services::retention::file_sets::FileSetCleanup;
 use nodedb_services::retention::history::HistoryRetention;
 use nodedb_services::retention::partitions::PartitionAging;
-use nodedb_services::retention::{Retention, Sweep};
 use nodedb_services::schedule::ScheduleJob;
 use nodedb_services::supervisor::job::Consumers;
 use nodedb_services::sync::cleanup::SyncCleanup;
@@ -134,7 +135,7 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
         (
             "file_sets",
             Cadence::pausing(SECOND).throttled(10),
-            HeldAfterRestore::new(Box::new(Sweep)),
+            HeldAfterRestore::new(Box::new(FileSetCleanup)),
         ),
         (
             "load",

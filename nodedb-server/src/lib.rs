@@ -8,6 +8,7 @@ pub mod config;
 pub mod data_dir;
 pub mod embedded;
 pub mod jobs;
+mod lake;
 mod local_models;
 pub mod log;
 mod log_report;

@@ -24,7 +24,7 @@ use nodedb_data::io::uring::probe_uring;
 use nodedb_event::EventPlane;
 use nodedb_event::scheduler::{Scheduler, SchedulerHandle};
 use nodedb_executor::{Executor, ExecutorConfig};
-use nodedb_files::FileTables;
+use nodedb_files::{FileTables, LakeFiles};
 use nodedb_protocol::shared::Listening;
 use nodedb_protocol::tls::Tls;
 use nodedb_protocol::{login, outbound};
@@ -143,6 +143,7 @@ impl Planes {
         clock.set_following(setup.is_replica);
         let all_workers = pool::FIXED_WORKERS + layout.workers + layout.event_workers;
         let snapshots = Snapshots::new(usize::from(all_workers), clock.clone());
+        let ledger = crate::lake::ledger(config, &data_dir, &snapshots, setup.is_replica)?;
         let depths = depths(config, layout.cores);
         let no_rings = |e| cannot("cannot set up the rings", &e);
         let (mut core_ends, worker_ends, events) =
@@ -182,10 +183,14 @@ impl Planes {
         let _ = node.offload.set(offload);
         setup.process.attach(&node);
         set_capacities(&node, &data_dir);
+        let _ = node.ledger.setup.set(ledger);
         connect_consumers(&node, config, log_hold);
         let traces = crate::traces::start(&config.traces, &node)?;
         let files = FileTables::new(bucket::for_files::open);
         let _ = node.files.set(Arc::new(files));
+        let mut lake_files = LakeFiles::new(bucket::for_files::open);
+        lake_files.writes_wrong_bounds = crate::planted::writes_wrong_bounds();
+        let _ = node.file_sets.set(Arc::new(lake_files));
         let _ = node.shared().proxies.set(setup.config.proxies.clone());
         if let Some(tls) = &setup.tls {
             let _ = node.shared().tls.set(tls.clone());

@@ -178,6 +178,7 @@ pub enum ObjectKind {
     Routine,
     /// An embedding model.
     Model,
+    Tablespace,
 }
 
 impl ObjectKind {
@@ -209,6 +210,7 @@ impl ObjectKind {
             ObjectKind::Stream => &[P::Select],
             ObjectKind::Routine => &[P::Execute],
             ObjectKind::Model => &[P::Usage],
+            ObjectKind::Tablespace => &[P::Create],
         };
         let one = |all: Privileges, privilege: &Privilege| all.with(*privilege);
         list.iter().fold(Privileges::NONE, one)

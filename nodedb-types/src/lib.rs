@@ -40,7 +40,7 @@ pub mod wire;
 pub mod yield_point;
 
 // These modules define each other, so each group has one folder.
-pub use schema::{history, partition, properties, sharding, trigger, view};
+pub use schema::{file_set, history, partition, properties, sharding, trigger, view};
 pub use value::{datatype, json, key, row, text, vector};
 
 pub use failure::{Failure, Result};

@@ -14,6 +14,7 @@ pub enum Limit {
     RowsReturned,
     TemporaryBytes,
     TransactionBytes,
+    ColdBytes,
     Replicas,
     Memory,
     CpuPerSecond,
@@ -46,12 +47,13 @@ const SIZE: Units = &[("", 1), ("kB", 1 << 10), ("MB", 1 << 20), ("GB", 1 << 30)
 /// Each limit with its name, its units and its default in a restricted session, in the order of [`Limit`]. The last two
 /// hold for a whole role, and their default is its fair share.
 #[rustfmt::skip]
-const LIMITS: [(Limit, &str, Units, u64); 19] = [
+const LIMITS: [(Limit, &str, Units, u64); 20] = [
     (Limit::StatementTimeout, "statement_timeout", TIME, 10_000),
     (Limit::TransactionTimeout, "transaction_timeout", TIME, 60_000),
     (Limit::RowsReturned, "rows_returned", COUNT, 100_000),
     (Limit::TemporaryBytes, "temporary_bytes", SIZE, 1 << 30),
     (Limit::TransactionBytes, "transaction_bytes", SIZE, 16 << 20),
+    (Limit::ColdBytes, "cold_bytes", SIZE, 256 << 20),
     (Limit::Replicas, "replicas", COUNT, 1000),
     (Limit::Memory, "memory", SIZE, 256 << 20),
     (Limit::CpuPerSecond, "cpu_per_second", TIME, 1000),

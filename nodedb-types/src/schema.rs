@@ -2,6 +2,7 @@
 
 pub mod collated;
 pub mod dropped;
+pub mod file_set;
 pub mod history;
 mod mask;
 pub mod partition;
@@ -409,7 +410,11 @@ impl Collection {
             materialized: None,
             triggers: Vec::new(),
             options: Vec::new(),
-            properties: TableProperties::default(),
+            properties: TableProperties {
+                // The cores know only that the rows are elsewhere.
+                cold: self.is_cold().then(Arc::default),
+                ..TableProperties::default()
+            },
             ..self.clone()
         }
     }

@@ -29,8 +29,10 @@ x VALID FOR '1 day' | x AS int | x AS ENUM () | x (a) AS SELECT 1 | x() RETURNS 
 x (int) (sfunc = f, stype = int) | x (copy = english) | x ON a, b FROM t | x WITH (url = 'x') | x VERTEX TABLES (t) |
 x AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION f() | x ON TOPIC t | x ON TOPIC t URL 'x' SECRET 'x' | COLLECTION t |
 x EVERY '1 hour' AS SELECT 1 | x CONNECTION 'x' FOR TABLE t | TABLE t | CONSUMERS | ROWS BEFORE 1 | FOR x |
+OF t | OF t FROM (1) TO (2) |
 x DIMS (i INT [0..9]) ATTRS (v FLOAT8) TILE_EXTENTS (2) | (int AS text) | (int AS text) WITH INOUT | + (int, int) |
-+ (int, int) OWNER TO y | + (leftarg = int, rightarg = int, function = f) | x AS ON INSERT TO t DO INSTEAD NOTHING"""
++ (int, int) OWNER TO y | + (leftarg = int, rightarg = int, function = f) | x AS ON INSERT TO t DO INSTEAD NOTHING |
+x LOCATION 'file:///x'"""
 
 OPEN_RELATIONS = {"pg_timezone_abbrevs", "pg_timezone_names", "ndb_sync_conflicts", "ndb_budget_use"}
 

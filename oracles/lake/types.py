@@ -22,7 +22,13 @@ from . import readers
 TEXTS = ["", " a ", "NULL", 'é"\\,{}()\n😀', "z" * 63 + "é", "\U0010ffff" * 20]
 FLOATS = ["NaN", "Infinity", "-Infinity", "-0", "0", "0.1"]
 TIMESTAMPS = ["4714-11-24 00:00 BC", "1582-10-10", "1969-12-31 23:59:59.999999", "2025-03-30 02:30"]
-SHAPES = ["POINT EMPTY", "SRID=4326;POINT(-0.1 2)", "POINT ZM (1 2 3 4)", "LINESTRING M (0 0 1,1 1 2)", "GEOMETRYCOLLECTION(POINT(1 2))"]
+SHAPES = [
+    "POINT EMPTY",
+    "SRID=4326;POINT(-0.1 2)",
+    "POINT ZM (1 2 3 4)",
+    "LINESTRING M (0 0 1,1 1 2)",
+    "GEOMETRYCOLLECTION(POINT(1 2))",
+]
 RANGES = {
     "int4": ["[-2147483648,2147483647)"],
     "int8": ["[1,9223372036854775807)"],
@@ -282,7 +288,9 @@ def from_json(value, case):
     if case.iceberg in ("date", "timestamp", "timestamptz"):
         year, month, day, *time = map(int, re.findall(r"^[+-]?\d+|\d+", value))
         # The calendar repeats after 400 years.
-        days = (datetime.date(2000 + year % 400, month, day) - datetime.date(1970, 1, 1)).days + (year // 400 - 5) * 146097
+        days = (datetime.date(2000 + year % 400, month, day) - datetime.date(1970, 1, 1)).days + (
+            year // 400 - 5
+        ) * 146097
         return (((days * 24 + time[0]) * 60 + time[1]) * 60 + time[2]) * 10**6 + time[3] if time else days
     convert = {
         "float": lambda own: pa.scalar(float(own), pa.float32()).as_py(),
@@ -336,7 +344,9 @@ def libraries(lake):
         values = from_arrow(table.scan().to_arrow(), case)
         [file] = [task.file for task in table.scan().plan_files()]
         if 2 in file.lower_bounds:
-            lower, upper = (from_bytes(table.schema().find_type(2), own[2]) for own in (file.lower_bounds, file.upper_bounds))
+            lower, upper = (
+                from_bytes(table.schema().find_type(2), own[2]) for own in (file.lower_bounds, file.upper_bounds)
+            )
             assert all(lower <= value <= upper for value in values if value is not None), (lower, upper)
             assert file.null_value_counts[2] == values.count(None)
         return values
@@ -365,7 +375,9 @@ def large_values(lake):
     """Values of 64 MB come back, also those whose stored form is larger than one request may be."""
     connection = lake.session("--memory", "4GB", in_bucket=True)
     noise = lake.random.randbytes((64 << 20) - 64)
-    connection.execute("CREATE TYPE wrapped AS (b bytea); CREATE TABLE t (n int, b bytea, a bytea[], t text, w wrapped)")
+    connection.execute(
+        "CREATE TYPE wrapped AS (b bytea); CREATE TABLE t (n int, b bytea, a bytea[], t text, w wrapped)"
+    )
     connection.execute("INSERT INTO t (n, b, a) VALUES (1, %(b)b, ARRAY[%(b)b])", {"b": noise})
     connection.execute("INSERT INTO t (n, t) VALUES (2, repeat('é', (32 << 20) - 32))")
     connection.execute("INSERT INTO t (n, w) VALUES (3, ROW(%b))", [noise[: 400 << 10]])

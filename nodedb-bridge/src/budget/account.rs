@@ -43,6 +43,14 @@ pub(super) fn wake_watcher() {
     }
 }
 
+/// The most bytes of files that the budget of a role allows for one query.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct FileLimits {
+    pub temporary_bytes: Option<u64>,
+    /// What it may fetch from a tablespace.
+    pub cold_bytes: Option<u64>,
+}
+
 /// The memory budget that all statements of a node share.
 #[derive(Debug)]
 pub struct MemoryPool {
@@ -55,8 +63,8 @@ pub struct MemoryPool {
     claimant: Claimant,
     /// See [`MemoryPool::grant`].
     is_granted: bool,
-    /// The most bytes of temporary files for one query that uses this pool.
-    temporary_bytes_max: Option<u64>,
+    /// The limits on the files of one query that uses this pool.
+    files: FileLimits,
     /// Limits the CPU time of the statements that use this pool.
     throttle: Option<Arc<Throttle>>,
     /// Limits the bytes that those statements write.
@@ -77,7 +85,7 @@ impl MemoryPool {
             used: AtomicUsize::new(0),
             limit,
             is_at_peak: AtomicBool::new(false),
-            temporary_bytes_max: parent.as_ref().and_then(|all| all.temporary_bytes_max),
+            files: parent.as_ref().map(|all| all.files).unwrap_or_default(),
             throttle: parent.as_ref().and_then(|all| all.throttle.clone()),
             write_meter: parent.as_ref().and_then(|all| all.write_meter.clone()),
             heap_limit: parent
@@ -96,16 +104,16 @@ impl MemoryPool {
         MemoryPool::within(Some(self.clone()), self.claimant, limit)
     }
 
-    /// Creates a sub-pool of the same size, whose statements have limits on their temporary files, CPU time and writes.
+    /// Creates a sub-pool of the same size, whose statements have limits on their files, CPU time and writes.
     pub fn with_limits(
         self: &Arc<Self>,
-        temporary_bytes_max: Option<u64>,
+        files: FileLimits,
         throttle: Option<Throttle>,
         write_meter: Option<WriteMeter>,
     ) -> Arc<MemoryPool> {
         let mut part = self.part(self.limit);
         let own = Arc::get_mut(&mut part).expect("it is new");
-        own.temporary_bytes_max = temporary_bytes_max;
+        own.files = files;
         own.throttle = throttle.map(Arc::new);
         own.write_meter = write_meter.map(Arc::new);
         part
@@ -409,7 +417,12 @@ impl MemoryAccount {
 
     /// The most bytes of temporary files that the budget of the account's role allows for one query.
     pub fn temporary_bytes_max(&self) -> Option<u64> {
-        self.pool.as_ref()?.temporary_bytes_max
+        self.pool.as_ref()?.files.temporary_bytes
+    }
+
+    /// The most bytes that the budget of the account's role lets one query fetch from a tablespace.
+    pub fn cold_bytes_max(&self) -> Option<u64> {
+        self.pool.as_ref()?.files.cold_bytes
     }
 
     /// The maximum number of bytes that may be charged to this account at one time.

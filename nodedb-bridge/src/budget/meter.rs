@@ -470,7 +470,10 @@ impl Allowance {
             let of_role = lock(all).pool(&share, total);
             lock(own).pool(&of_role.share_of(claimant), each)
         });
-        let temporary_bytes = self.limit(Limit::TemporaryBytes);
-        pool.with_limits(temporary_bytes, self.throttle(time), self.write_meter(time))
+        let files = super::account::FileLimits {
+            temporary_bytes: self.limit(Limit::TemporaryBytes),
+            cold_bytes: self.limit(Limit::ColdBytes),
+        };
+        pool.with_limits(files, self.throttle(time), self.write_meter(time))
     }
 }

@@ -307,11 +307,11 @@ fn write_routine(routine: &Row, dump: &Dump, out: &mut Script) -> Result<()> {
     on.write(&known, owner, routine.field(3), out)
 }
 
-/// Writes the dump's statements that set the owner and the privileges of an embedding model.
-pub fn write_model(
+/// Writes the dump's statements that set the owner and the privileges of an embedding model or a tablespace.
+pub fn write_whole(
     object: &Object,
     owner: &str,
-    acl: Option<&str>,
+    (kind, acl): (ObjectKind, Option<&str>),
     dump: &Dump,
     out: &mut Script,
 ) -> Result<()> {
@@ -319,8 +319,8 @@ pub fn write_model(
     if dump.no_privileges {
         return Ok(());
     }
-    let known = named(&Access::default().whole(ObjectKind::Model), owner);
-    On::whole(ObjectKind::Model, object).write(&known, owner, acl, out)
+    let known = named(&Access::default().whole(kind), owner);
+    On::whole(kind, object).write(&known, owner, acl, out)
 }
 
 /// Writes the dump's row policies. `is_foreign` tells whether a policy's condition names an object that is not in the dump.

@@ -26,6 +26,7 @@ pub enum Kind {
     SequenceOwner,
     Routine,
     Model,
+    Tablespace,
     AuthProvider,
     Table,
     Topic,

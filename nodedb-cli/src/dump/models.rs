@@ -3,6 +3,7 @@
 //! Models come first, since a materialized view can call one. The clauses come last, so that the load keeps the vectors.
 
 use anyhow::Result;
+use nodedb_types::access::ObjectKind;
 use tokio_postgres::Client;
 
 use super::item::{Item, Kind};
@@ -74,10 +75,10 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Models> {
             items.push(Item::property(Kind::Setting, "KEY", &object.key, &set).inline());
         }
         out.definitions.define_by(Gap::None, &sql, items)?;
-        access::write_model(
+        access::write_whole(
             &object,
             model.text(1),
-            model.field(9),
+            (ObjectKind::Model, model.field(9)),
             dump,
             &mut out.definitions,
         )?;

@@ -124,9 +124,11 @@ fn rename(text: &str) -> Option<String> {
         "MATERIALIZED VIEW",
         "SCHEMA",
         "MODEL",
+        "TABLESPACE",
     ])?;
     let name = words.name()?;
-    let is_complete = ["SCHEMA", "MODEL"].contains(&kind) || !qualifier(&name).is_empty();
+    let is_complete =
+        ["SCHEMA", "MODEL", "TABLESPACE"].contains(&kind) || !qualifier(&name).is_empty();
     let schema = if is_complete { "" } else { "public." };
     let action = words
         .sees_any(&["RENAME", "SET SCHEMA"])

@@ -113,11 +113,11 @@ impl Verdict {
             }
             TableOption => Verdict::of_option(item),
             Container | Extension | Collation | Enum | Composite | Domain | DomainRule
-            | Sequence | SequenceOwner | Routine | Model | AuthProvider | Table | Topic
-            | NotNull | Identity | Generated | Expression | Embedding | PrimaryKey | Constraint
-            | Period | Index | Versioning | Attachment | View | MaterializedView | Refresh
-            | Graph | Trigger | Replaceable | Stream | ConsumerGroup | Webhook | Schedule
-            | Privileges | Setting => HARMLESS,
+            | Sequence | SequenceOwner | Routine | Model | Tablespace | AuthProvider | Table
+            | Topic | NotNull | Identity | Generated | Expression | Embedding | PrimaryKey
+            | Constraint | Period | Index | Versioning | Attachment | View | MaterializedView
+            | Refresh | Graph | Trigger | Replaceable | Stream | ConsumerGroup | Webhook
+            | Schedule | Privileges | Setting => HARMLESS,
         }
     }
 
@@ -182,9 +182,9 @@ impl Verdict {
             | PrimaryKey | Constraint | View | Trigger | Webhook | Schedule | Privileges
             | Setting => HARMLESS,
             Container | Collation | Enum | Composite | Domain | DomainRule | SequenceOwner
-            | Table | Topic | NotNull | Generated | Embedding | Period | Index | Versioning
-            | Attachment | MaterializedView | Refresh | Graph | Replaceable | Stream
-            | ConsumerGroup => Verdict::losing("the data", &new.name, None),
+            | Tablespace | Table | Topic | NotNull | Generated | Embedding | Period | Index
+            | Versioning | Attachment | MaterializedView | Refresh | Graph | Replaceable
+            | Stream | ConsumerGroup => Verdict::losing("the data", &new.name, None),
         }
     }
 
@@ -240,9 +240,9 @@ impl Verdict {
             }
             TableOption => Verdict::of_option(item),
             Container | Extension | Collation | Enum | Composite | Domain | DomainRule
-            | SequenceOwner | Routine | Model | AuthProvider | NotNull | Generated | Expression
-            | Embedding | PrimaryKey | Constraint | Period | Index | Attachment | View | Graph
-            | Trigger | Replaceable | Schedule | Privileges | Setting => HARMLESS,
+            | SequenceOwner | Routine | Model | Tablespace | AuthProvider | NotNull | Generated
+            | Expression | Embedding | PrimaryKey | Constraint | Period | Index | Attachment
+            | View | Graph | Trigger | Replaceable | Schedule | Privileges | Setting => HARMLESS,
         }
     }
 

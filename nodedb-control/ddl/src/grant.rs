@@ -452,6 +452,13 @@ async fn on_objects(
             .iter()
             .map(|name| fold(name).map(|name| Object::Stored(Kind::Model, Model::key(&name))))
             .collect::<Result<_>>()?,
+        Objects::Tablespaces(names) => {
+            let stored = |name| Object::Stored(Kind::Tablespace, RelationName::new("", name));
+            names
+                .iter()
+                .map(|name| fold(name).map(stored))
+                .collect::<Result<_>>()?
+        }
         Objects::Routines(signatures) => {
             let routines = signatures
                 .iter()

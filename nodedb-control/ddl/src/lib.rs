@@ -11,6 +11,7 @@ pub mod database;
 pub mod drop;
 pub mod grant;
 pub mod index;
+pub mod lake;
 mod literals;
 pub mod locks;
 pub mod namespace;

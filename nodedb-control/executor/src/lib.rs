@@ -14,5 +14,6 @@ pub use ledger::ByteLedger;
 pub use run::{
     Executor, ExecutorConfig, Host, Outline, Reports, RowStream, RunContext, ScanItem, ScanRun,
     ScanStream, Scans, SmallContext, SmallResult, TemporaryFile, TemporaryFiles,
-    TemporaryFilesConfig, run_cached, run_inline, run_seeks, run_small, run_small_parts,
+    TemporaryFilesConfig, Waiting, pause, run_cached, run_inline, run_seeks, run_small,
+    run_small_parts,
 };

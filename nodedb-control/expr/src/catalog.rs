@@ -7,6 +7,7 @@
 
 mod cache;
 pub mod environment;
+pub mod file_sets;
 pub mod lookup;
 mod plan_inputs;
 pub mod pruning;
@@ -166,6 +167,11 @@ pub trait Catalog: Send + Sync {
             .chain(self.indirect_routines().iter().cloned())
             .chain(built_in)
             .find(|routine| routine.id == id)
+    }
+
+    /// Returns the database's tablespace for cold tables, if it has one.
+    fn tablespace(&self) -> Option<Arc<nodedb_types::file_set::Tablespace>> {
+        None
     }
 
     /// Returns the collations that users have created.

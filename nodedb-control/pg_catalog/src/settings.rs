@@ -100,7 +100,7 @@ const TABLE: &[Definition] = &[
     setting("deadlock_timeout", "100ms", false, Some(duration), "Time to wait for a lock before checking for a deadlock."),
     setting("default_shards", "all", false, Some(|v| only(v, &["1", "all"], &[])), "The option shards of new tables that name no engine: 1 or all. A table with one shard returns its rows in the order of insertion."),
     setting("default_table_access_method", "heap", false, Some(|v| only(v, &["heap"], &[])), "Default table access method, for compatibility with PostgreSQL."),
-    setting("default_tablespace", "", false, Some(|v| only(v, &["", "pg_default"], &["pg_global"])), "Only the default tablespace exists."),
+    setting("default_tablespace", "", false, Some(|v| only(v, &["", "pg_default"], &["pg_global"])), "New tables are always local. `SET TABLESPACE` moves one."),
     setting(TextSettings::CONFIGURATION, "pg_catalog.english", false, Some(text_configuration), "Default text search configuration."),
     setting("default_transaction_isolation", "read committed", false, Some(isolation), "Isolation of new transactions."),
     setting("default_transaction_read_only", "off", true, Some(on_or_off), "Whether new transactions are read-only."),

@@ -381,6 +381,9 @@ impl Session {
         self.registered
             .activity
             .set_slow_ns(self.settings.slow_ns());
+        let checks_bodies = self.settings.get("check_function_bodies");
+        let is_loading = checks_bodies.is_ok_and(|value| value == "off");
+        self.registered.activity.set_loading(is_loading);
         self.shared_settings = super::shown(&self.settings);
     }
 

@@ -428,8 +428,6 @@ fn bind_context<'a>(
 fn is_of_row(failure: &Failure) -> bool {
     match failure.code() {
         SqlState::ProgramLimitExceeded => false,
-        // The row belongs to a cold partition.
-        SqlState::ObjectNotInPrerequisiteState => true,
         SqlState::NotNullViolation | SqlState::CheckViolation | SqlState::InsufficientPrivilege => {
             true
         }
@@ -521,7 +519,17 @@ impl CopyIn {
         if self.load.is_none() && self.columns.collection.is_partitioned() {
             Box::pin(self.begin_points()).await?;
         }
-        let made = self.make_row(values, line).await;
+        let made = match self.make(values).await {
+            Ok(()) => self.keep_row(line).await,
+            // The row belongs to a cold partition.
+            Err(failure)
+                if failure.code() == SqlState::ObjectNotInPrerequisiteState
+                    && self.columns.collection.is_partitioned() =>
+            {
+                return Ok(Err(failure));
+            }
+            failed => failed,
+        };
         match made.map_err(|f| self.redacted(f)) {
             Err(failure) if is_of_row(&failure) => Ok(Err(failure)),
             made => made.map(Ok),

@@ -109,8 +109,6 @@ impl Session {
         let by = By::new(context.clone(), self.activity());
         let undo_point = command.cursor();
         let is_loading = self.is_loading();
-        let checks_bodies = self.settings.get("check_function_bodies");
-        (self.activity()).set_loading(checks_bodies.is_ok_and(|value| value == "off"));
         let once = async move |ddl: &DdlContext, stop: &mut Stop| {
             let before = ddl.command.transaction.catalog();
             let done = match task(ddl.clone(), stop.clone()).await? {

@@ -128,12 +128,15 @@ impl State {
     }
 
     /// Returns a collection's table in one shard. Fails with XX001 if the table was taken out of service (set aside) after
-    /// a failure.
+    /// a failure. Fails with 55000 for a cold table, so that no request takes it for empty (H1).
     pub fn table(&self, shard: ShardId, collection: CollectionId) -> Result<Rc<Table>> {
         let table = self.shard(shard)?.table(collection);
         let table = table.ok_or_else(|| stale_schema(collection))?;
         self.check_not_set_aside(collection)?;
         table.check_usable()?;
+        if table.is_cold {
+            return Err(table.collection().read_only());
+        }
         Ok(table)
     }
 

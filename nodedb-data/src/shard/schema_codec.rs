@@ -2,7 +2,8 @@
 //!
 //! A step's payload begins with its kind (1 byte): 1 collection created or changed, 2 collection
 //! dropped, 3 index added, 4 index public, 5 index dropped, 6 whether changes are emitted, 7 like 1,
-//! of a collection that was altered. What follows is in [`encode_step`]; strings carry two bytes of length, lists two bytes of count.
+//! of a collection that was altered, 8 like 7, of a cold table. What follows is in [`encode_step`];
+//! strings carry two bytes of length, lists two bytes of count.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -38,9 +39,14 @@ pub fn encode_step(step: &SchemaRecord, out: &mut Vec<u8>) -> Result<()> {
     match step {
         SchemaRecord::Collection(collection) => {
             let is_altered = collection.key_name.is_some() || collection.added.is_some();
-            out.push(if is_altered { 7 } else { 1 });
+            let kind = match is_altered {
+                _ if collection.is_cold() => 8,
+                true => 7,
+                false => 1,
+            };
+            out.push(kind);
             put_collection(out, collection)?;
-            if is_altered {
+            if kind != 1 {
                 put_alterations(out, collection)?;
             }
         }
@@ -81,6 +87,11 @@ pub fn decode_step(payload: &[u8]) -> Result<SchemaRecord> {
         5 => SchemaRecord::DropIndex(IndexId(fields.u32()?)),
         6 => SchemaRecord::SetEmit(CollectionId(fields.u32()?), NonZeroU64::new(fields.u64()?)),
         7 => SchemaRecord::Collection(Arc::new(altered(fields)?)),
+        8 => {
+            let mut cold = altered(fields)?;
+            cold.properties.cold = Some(Arc::default());
+            SchemaRecord::Collection(Arc::new(cold))
+        }
         _ => return Err(malformed("an unknown schema step")),
     };
     fields.end()?;

@@ -124,6 +124,8 @@ pub struct Table {
     pub shard: ShardId,
     pub id: CollectionId,
     pub(super) collection: RefCell<Arc<Collection>>,
+    /// Whether the rows are in a tablespace. A move gives the table a new id, so this never changes.
+    pub is_cold: bool,
     /// The values that older rows have in columns that were added later, encoded as one row. A row that was written before
     /// a column was added takes that column's value from here.
     pub(super) added: RefCell<Option<Arc<[u8]>>>,
@@ -185,6 +187,7 @@ impl Table {
             columns,
             shard: share.shard,
             id: collection.id,
+            is_cold: collection.is_cold(),
             added: RefCell::new(collection.added.clone()),
             collection: RefCell::new(collection),
             emit: Cell::new(None),
@@ -258,6 +261,11 @@ impl Table {
     /// The number of rows that the table has on this shard. Writes whose commit has not been applied yet do not count.
     pub fn rows(&self) -> u64 {
         self.alive.borrow().len()
+    }
+
+    /// The newest commit that has been applied to the table on this shard since it was loaded, or 0.
+    pub fn newest_commit(&self) -> CommitTs {
+        self.changes.borrow().newest()
     }
 
     /// Allocates a row id for a new row. The caller must reserve the id with a write intent in the same turn.

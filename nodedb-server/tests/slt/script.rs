@@ -5,7 +5,7 @@
 //! the rows up to an empty line. In `what`, five characters that are an SQLSTATE, alone or after
 //! `pgcode`, must be the error's code; other words are another server's message and are not
 //! compared. `#` begins a comment, `subtest` is a heading, `include` reads another file,
-//! `halt` ends this one.
+//! `halt` ends this one. `__TEST_DIR__` in a statement stands for a temporary folder.
 
 use std::path::Path;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::file_set::Cold;
 use crate::history::Versioning;
 use crate::id::{CollectionId, IndexId};
 use crate::partition::{Partition, Partitioning};
@@ -78,6 +79,10 @@ pub struct TableProperties {
     /// The composite type of a typed table (`CREATE TABLE … OF`).
     pub of_type: Option<CollectionId>,
     pub statistics: Vec<ExtendedStatistics>,
+    /// The files that hold the table's rows, if it was moved to a tablespace.
+    pub cold: Option<Arc<Cold>>,
+    /// The option `iceberg`: the name under which the table is published. It is empty for the table's own name.
+    pub iceberg: Option<String>,
 }
 
 /// An object of `CREATE STATISTICS`. It is kept for the catalog and for dumps. The planner estimates from a sample of

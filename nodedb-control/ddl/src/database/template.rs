@@ -35,11 +35,7 @@ pub(super) async fn copy(
     owner: RoleId,
     stop: &mut Stop,
 ) -> Result<()> {
-    if template.all_subscribed().next().is_some() {
-        return Err(Failure::unsupported(
-            "copying a database with subscriptions",
-        ));
-    }
+    check_copyable(template)?;
     // One snapshot for all tables and consumers, because the template's clients and jobs go on writing.
     let (statement, _snapshot) = ddl.reader().snapshot();
     let events = Events::new(ddl, template, &statement, stop).await?;
@@ -74,6 +70,8 @@ pub(super) async fn copy(
         let mut new = Collection::clone(table);
         events.renumber(&mut new);
         new.properties.first_id = Some(table.first_id());
+        // Nobody has decided to publish the copy (H7).
+        new.properties.iceberg = None;
         if let Some(versioning) = &mut new.properties.versioning {
             versioning.history = object::new_id(ddl, stop).await?;
         }
@@ -126,6 +124,19 @@ pub(super) async fn copy(
     Box::pin(events.copy(id_of, owner, stop)).await?;
     put_names(ddl, &names).await?;
     copy_default_privileges(ddl, template, stop).await
+}
+
+/// Fails with 0A000 if the database has something that a copy cannot have.
+fn check_copyable(template: &Snapshot) -> Result<()> {
+    if template.all_subscribed().next().is_some() {
+        return Err(Failure::unsupported(
+            "copying a database with subscriptions",
+        ));
+    }
+    if template.all_collections().any(|table| table.is_cold()) {
+        return Err(Failure::unsupported("copying a database with cold tables"));
+    }
+    Ok(())
 }
 
 async fn copy_public(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop) -> Result<()> {

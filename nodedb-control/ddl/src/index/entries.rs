@@ -41,7 +41,8 @@ pub async fn fill(
     index: &Index,
     is_online: bool,
 ) -> Result<()> {
-    let Some(entries) = Entries::of(collection, index) else {
+    // A cold table takes no writes, so it needs no entries.
+    let Some(entries) = Entries::of(collection, index).filter(|_| !collection.is_cold()) else {
         return Ok(());
     };
     let (command, hidden) = (&ddl.command, entries.collection.id);

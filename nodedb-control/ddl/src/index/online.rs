@@ -53,8 +53,10 @@ pub(crate) async fn table_of(
     transaction.check_unused(id)?;
     stop.unless(ddl.lock(Definition::Table(id))).await??;
     let found = ddl.catalog().collection_by_id(id).cloned();
-    let Some(found) = found.filter(|own| own.materialized.is_none() && !own.is_partitioned())
-    else {
+    let has_writers = |own: &Arc<Collection>| {
+        own.materialized.is_none() && !own.is_partitioned() && !own.is_cold()
+    };
+    let Some(found) = found.filter(has_writers) else {
         return Ok(None);
     };
     let rows = stop.unless(analyze::count(ddl.worker(), id)).await??;

@@ -414,6 +414,7 @@ async fn change_label(
             }
         }
         LabelChange::Rename(..) => {
+            Box::pin(values::refuse_cold(ddl, old, stop)).await?;
             definitions::replace_with_literals(ddl, new, None, stop).await?;
             Box::pin(revalidate::after_type_change(ddl, old, stop)).await?;
         }
@@ -430,6 +431,12 @@ async fn change_attributes(
     let Body::Composite(own) = &old.body else {
         return Err(wrong_kind(&old.name, "a composite type"));
     };
+    if !changes
+        .iter()
+        .all(|own| matches!(own, AttributeChange::Rename(..)))
+    {
+        Box::pin(values::refuse_cold(ddl, old, stop)).await?;
+    }
     let (catalog, relation) = (ddl.catalog(), &old.name);
     let (mut fields, mut slots, mut notices) = (own.fields().to_vec(), own.slots, Vec::new());
     let position =

@@ -16,6 +16,7 @@ use nodedb_types::{
 };
 use sqlparser::ast::Expr;
 
+use crate::attempt::Definition;
 use crate::change::{self, DdlContext, Outcome};
 use crate::stop::Stop;
 use crate::table::partition::aging::{
@@ -27,6 +28,8 @@ use crate::table::timeseries::{self, PERIOD};
 
 /// The most periods of one `CREATE PARTITIONS`. A query cannot read many more partitions.
 const PERIODS_MAX: usize = 5_000;
+/// The shortest period that a role other than a superuser can set. No budget limits the job's schema changes (B2).
+const USER_PERIOD_US_MIN: i128 = 60_000_000;
 
 /// Completes a statement that has created the table `name`, or has changed its options from those of `old`.
 ///
@@ -40,15 +43,27 @@ pub(super) async fn begin(
     let Some(table) = ddl.catalog().collection(name).cloned() else {
         return Ok(());
     };
-    let node = &ddl.worker().node;
-    let session = node.sessions.activity(ddl.context.session);
-    if !is_aging(&table) || session.is_some_and(|own| own.hold_if_loading(table.first_id())) {
+    if !is_aging(&table) {
         return Ok(());
     }
     let is_new = |option: &str| {
         let mut given = table.options.iter().filter(|(name, _)| name == option);
         given.any(|own| old.is_none_or(|old| !old.options.contains(own)))
     };
+    let is_short = timeseries::period(&table)?.is_some_and(|own| own.span() < USER_PERIOD_US_MIN);
+    if is_short && is_new(PERIOD) && !ddl.who().is_superuser {
+        let message = "must be superuser to set a period below one minute";
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
+    if is_new(COLD_AFTER) && ddl.catalog().references_reaching(&table).next().is_some() {
+        let what = format!("{COLD_AFTER} on a table that is referenced by a foreign key");
+        return Err(Failure::unsupported(what));
+    }
+    let node = &ddl.worker().node;
+    let session = node.sessions.activity(ddl.context.session);
+    if session.is_some_and(|own| own.hold_if_loading(table.first_id())) {
+        return Ok(());
+    }
     let ddl = &rewrite::owner_of(ddl, &table);
     if is_new(COLD_AFTER) {
         crate::lake::tablespace::lock_to_write(ddl, &tablespace(&ddl.catalog())?, stop).await?;
@@ -118,7 +133,14 @@ pub async fn run(
             id
         }
     };
-    let locked = ddl.lock_exclusive(locked, stop).await?;
+    let locked = match step {
+        // The move locks out writers itself, once the files are written (O1).
+        Step::Move(id) => {
+            stop.unless(ddl.lock(Definition::Table(id))).await??;
+            partition(id)?
+        }
+        _ => ddl.lock_exclusive(locked, stop).await?,
+    };
     if due()?.is_none() {
         return skipped("the partitions were changed meanwhile");
     }

@@ -287,6 +287,7 @@ async fn carry_out(
         }
         Operation::SetSchema(_)
         | Operation::Owner(_)
+        | Operation::SetTablespace(_)
         | Operation::Attach(..)
         | Operation::Detach(_) => Err(Failure::internal(
             "an operation on any relation has reached a table",
@@ -443,6 +444,9 @@ impl DdlContext {
         super::topic::check(changed)?;
         key_value::drop_void_ttl(changed);
         let catalog = self.catalog();
+        if changed.is_cold() {
+            rewrite::cold::check(&catalog, changed)?;
+        }
         if let Some(old) = catalog.collection_by_id(changed.id)
             && !self.who().is_superuser
         {

@@ -733,6 +733,7 @@ async fn set_type(
     }
     if using.is_none()
         && definition::is_wider(from, to)
+        && !collection.is_cold()
         && !is_computed
         && !collection.columns[at].is_generated
         && declared.domain.is_none()

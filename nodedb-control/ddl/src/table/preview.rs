@@ -173,6 +173,7 @@ impl Subject<'_> {
             Operation::Temporal(TemporalChange::AddPeriod(_)) => {
                 Err(Failure::unsupported("EXPLAIN of ADD PERIOD"))
             }
+            Operation::SetTablespace(_) => Err(Failure::unsupported("EXPLAIN of SET TABLESPACE")),
             Operation::ValidateConstraint(name) => self.validation(&name::fold(name)?).await,
             Operation::Attach(..)
             | Operation::Detach(_)

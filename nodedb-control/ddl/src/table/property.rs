@@ -164,7 +164,12 @@ pub async fn alter_index(
             .map(|(name, value)| (name, Some(value)))
             .collect(),
         Operation::ResetOptions(names) => names.into_iter().map(|name| (name, None)).collect(),
-        Operation::Keep => Vec::new(),
+        Operation::SetTablespace(to)
+            if fold(&to)? != nodedb_types::file_set::DEFAULT_TABLESPACE =>
+        {
+            return Err(Failure::unsupported("an index in a tablespace"));
+        }
+        Operation::Keep | Operation::SetTablespace(_) => Vec::new(),
         _ => {
             return Err(Failure::new(
                 SqlState::WrongObjectType,

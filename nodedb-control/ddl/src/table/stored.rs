@@ -69,6 +69,8 @@ pub(super) fn keep(
             RowRule::Domain(at) if old.columns[at].domain == new.columns[at].domain => {
                 target.columns[at].domain = None;
             }
+            // Files have no hidden columns.
+            RowRule::Generated(at) if old.is_cold() && new.columns[at].is_hidden => {}
             RowRule::Generated(at) if has_same_expression(at) => {
                 for column in [&mut source.columns[at], &mut target.columns[at]] {
                     (column.is_generated, column.default) = (false, None);

@@ -76,6 +76,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::plan::{Get, ScanReport, SetQuery};
+use nodedb_expr::catalog::file_sets::{CountBytes, FileSets};
 use nodedb_expr::expr::call::Routines;
 use nodedb_expr::statistics::ScanStatistics;
 use nodedb_planner::plan::relational::{Parallelism, RelationalPlan};
@@ -88,7 +89,7 @@ pub use small::{
     Host, SmallContext, SmallResult, run_cached, run_seeks, run_small, run_small_parts,
 };
 pub use temporary::{TemporaryFile, TemporaryFiles, TemporaryFilesConfig};
-pub use threads::{Executor, ExecutorConfig, RowStream};
+pub use threads::{Executor, ExecutorConfig, RowStream, Waiting, pause};
 
 /// The interface through which the executor reads rows. The control plane implements it for one statement.
 pub trait Scans: Send + Sync {
@@ -98,6 +99,13 @@ pub trait Scans: Send + Sync {
 
     /// Reads rows by key; missing keys give no row.
     fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<ScanStream>>>;
+
+    /// Returns the reader of cold tables, and what counts the bytes that it fetches against the statement's budget.
+    fn file_sets(&self) -> Result<(Arc<dyn FileSets>, CountBytes)> {
+        Err(nodedb_types::Failure::unsupported(
+            "a cold table in this query",
+        ))
+    }
 
     /// Counts the committed rows of some tables, and stores the counts in their statistics.
     fn count(&self, _tables: Vec<ScanStatistics>) -> BoxFuture<'static, Result<()>> {

@@ -4,6 +4,8 @@
 //! above needs are computed. A subtree that is one set query, such as a ranking with its limit or a
 //! count, is sent to the cores as a whole. Other scans take the conditions that the cores can test.
 
+mod cold;
+mod read_ahead;
 mod sides;
 mod virtual_table;
 mod walk;
@@ -127,6 +129,7 @@ pub(super) struct Physical {
     is_limited: bool,
     /// The query calls routines in several places, and the order of the calls matters.
     is_ordered: bool,
+    cold_scans: read_ahead::ReadAhead,
 }
 
 impl Physical {
@@ -143,6 +146,7 @@ impl Physical {
             parts: graph.parts.iter().map(|_| None).collect(),
             working: Vec::new(),
             is_limited: false,
+            cold_scans: Default::default(),
             is_ordered: is_ordered(&graph.root)
                 || (context.routines.as_ref()).is_some_and(|port| port.is_row_by_row()),
             graph,
@@ -198,16 +202,11 @@ impl Physical {
             return Ok(built);
         }
         match rel {
-            Rel::Scan(scan) => self.scan(scan, Vec::new(), wanted, self.reached(rel, filters)),
+            Rel::Scan(scan) => self.scan((rel, scan), Vec::new(), wanted, filters),
             Rel::Filter { input, predicate } => {
                 let inner = &of_inputs(rel, wanted)[0];
                 if let Rel::Scan(scan) = &**input {
-                    return self.scan(
-                        scan,
-                        predicate.clone().conjuncts(),
-                        wanted,
-                        self.reached(rel, filters),
-                    );
+                    return self.scan((rel, scan), predicate.clone().conjuncts(), wanted, filters);
                 }
                 let [first, second] = filter_steps(input, predicate);
                 let input = self.tested(input, predicate, inner, &below(rel, input, filters))?;
@@ -537,14 +536,22 @@ impl Physical {
         }))
     }
 
-    /// A scan under conditions; those that the cores cannot test are tested here.
+    /// A scan under conditions; those that the cores cannot test are tested here. `rel` is the scan or its filter.
     fn scan(
         &mut self,
-        scan: &Scan,
+        (rel, scan): (&Rel, &Scan),
         conditions: Vec<Expr>,
         wanted: &Wanted,
-        filters: ScanFilters,
+        filters: &[KeyFilter],
     ) -> Result<Built> {
+        if let Some(cold) = &scan.collection.properties.cold {
+            let filters = match rel.inputs().first() {
+                Some(input) => &below(rel, input, filters),
+                None => filters,
+            };
+            return self.cold(scan, cold, conditions, wanted, filters);
+        }
+        let filters = self.reached(rel, filters);
         let (inside, rest, columns) = scan::split(scan, conditions, wanted);
         let rows = scan::scan(
             scan,

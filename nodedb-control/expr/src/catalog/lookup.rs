@@ -157,6 +157,9 @@ pub trait AccessLookup {
     /// Looks up the access privileges of a database by its OID or name. Returns `None` for an unknown OID, and fails with
     /// 3D000 for an unknown name.
     fn database(&self, named: &Value) -> Result<Option<Access>>;
+
+    /// Returns the database's tablespace for cold tables, if it has this OID.
+    fn tablespace(&self, oid: i64) -> Option<Arc<nodedb_types::file_set::Tablespace>>;
 }
 
 /// One row of a table of `pg_catalog`. A column that the row lacks reads as empty, 0 or false.

@@ -339,12 +339,14 @@ fn of_superusers(
 }
 
 fn tablespace(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
-    of_superusers(
-        ["pg_tablespace", "spcname", "tablespace"],
-        "CREATE",
-        values,
-        lookup,
-    )
+    let table = ["pg_tablespace", "spcname", "tablespace"];
+    let (who, [named], list) = question(values, lookup)?;
+    let row = listed(table, named, lookup)?;
+    let Some(own) = row.and_then(|row| lookup.tablespace(row.number("oid"))) else {
+        return of_superusers(table, "CREATE", values, lookup);
+    };
+    let kind = ObjectKind::Tablespace;
+    Ok(wanted(list, kind)?.is_met(&who, &own.access, kind, &[]))
 }
 
 fn server(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {

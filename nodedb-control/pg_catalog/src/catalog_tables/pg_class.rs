@@ -112,6 +112,10 @@ fn reloptions(snapshot: &Snapshot, table: &Collection) -> Value {
         .then(|| format!("engine={}", nodedb_expr::array::engine_name(table)));
     let audit = table.is_audited.then(|| "audit=true".to_owned());
     let incremental = table.consumer().map(|_| "incremental=true".to_owned());
+    let iceberg = table.properties.iceberg.as_deref().map(|name| match name {
+        "" => "iceberg=true".to_owned(),
+        name => format!("iceberg={name}"),
+    });
     let sharding = table.sharding_option();
     let own = table.options.iter().chain(&sharding);
     let own = pairs(own.chain(&table.properties.storage));
@@ -120,6 +124,7 @@ fn reloptions(snapshot: &Snapshot, table: &Collection) -> Value {
             .into_iter()
             .chain(audit)
             .chain(incremental)
+            .chain(iceberg)
             .chain(own)
             .chain(array_options(snapshot, table)),
     )
@@ -543,6 +548,7 @@ fn tables(snapshot: &Snapshot) -> Vec<Row> {
             hasindexes: table.has_primary_key() || !snapshot.catalog.indexes(table.id).is_empty(),
             hastriggers: !table.triggers.is_empty() || !table.references.is_empty(),
             rowsecurity: table.policies.is_enabled,
+            tablespace: snapshot.catalog.tablespace().filter(|_| table.is_cold()).map_or(Value::Null, |own| Value::Text(own.name.to_string())),
         };
         [plain(&table.name, &table.access), own].concat()
     };

@@ -326,12 +326,19 @@ fn collations(snapshot: &Snapshot) -> Vec<Values> {
         .collect()
 }
 
-fn tablespaces(_: &Snapshot) -> Vec<Values> {
-    vec![vec![
-        oid(1663),
-        text("pg_default"),
-        oid(OWNER_OID),
-        NULL,
-        NULL,
-    ]]
+fn tablespaces(snapshot: &Snapshot) -> Vec<Values> {
+    let default = vec![oid(1663), text("pg_default"), oid(OWNER_OID), NULL, NULL];
+    let cold = snapshot.catalog.tablespace().map(|own| {
+        let keep = own
+            .keep_seconds
+            .map(|seconds| format!("keep={seconds} seconds"));
+        vec![
+            oid(nodedb_expr::oid::collection_oid(own.id)),
+            text(&*own.name),
+            owner_oid(&own.access),
+            Roles::of(snapshot).acl(&own.access),
+            list_or_null(keep),
+        ]
+    });
+    std::iter::once(default).chain(cold).collect()
 }

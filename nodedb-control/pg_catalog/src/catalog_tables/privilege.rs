@@ -222,6 +222,11 @@ impl AccessLookup for Lookup {
         Ok(found.map(|(_, name)| self.snapshot.schema_access(&name)))
     }
 
+    fn tablespace(&self, oid: i64) -> Option<Arc<nodedb_types::file_set::Tablespace>> {
+        let own = self.snapshot.catalog.tablespace();
+        own.filter(|own| nodedb_expr::oid::collection_oid(own.id) == oid)
+    }
+
     fn database(&self, named: &Value) -> Result<Option<Access>> {
         let is_it = |database: &Arc<Database>| match named {
             Value::Text(name) => **name == *database.name,

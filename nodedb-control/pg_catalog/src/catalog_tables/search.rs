@@ -14,6 +14,7 @@ const PROVIDED: &[&str] = &[
     "ndb_backups",
     "ndb_consumers",
     "ndb_database_budgets",
+    "ndb_file_sets",
     "ndb_load",
     "ndb_nodes",
     "ndb_space",

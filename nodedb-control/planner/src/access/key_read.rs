@@ -40,7 +40,8 @@ impl FixedKey {
     /// value for every key column and contains no other condition.
     pub fn of(scan: &Scan, conjuncts: &[Expr]) -> Option<FixedKey> {
         let collection = &scan.collection;
-        if !collection.has_key() || conjuncts.len() != collection.key.len() {
+        if !collection.has_key() || collection.is_cold() || conjuncts.len() != collection.key.len()
+        {
             return None;
         }
         let given = |position: &usize| {

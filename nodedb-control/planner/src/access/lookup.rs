@@ -72,7 +72,7 @@ impl Lookup {
     /// Chooses how to look up rows by their value in the table column at position `column`. Returns `None` if neither the
     /// primary key nor an ordered index begins with that column.
     pub fn of(scan: &Scan, column: usize) -> Option<Lookup> {
-        let collection = &scan.collection;
+        let collection = Some(&scan.collection).filter(|own| !own.is_cold())?;
         let is_key = collection.has_primary_key() && collection.key.first() == Some(&column);
         if is_key && collection.key.len() == 1 && scan.shards.is_some() {
             return Some(Lookup::Key);

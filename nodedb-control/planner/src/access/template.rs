@@ -71,6 +71,7 @@ fn is_plain(scan: &Scan) -> bool {
     let is_special = table.id.is_system()
         || table.engine.has_columns()
         || table.is_partitioned()
+        || table.is_cold()
         || table.history_columns().is_some()
         || is_array(table);
     let is_search = !scan.extras.is_empty() || hints.is_copied;

@@ -32,7 +32,7 @@ pub struct PartitionedWrite {
 impl PartitionedWrite {
     /// Returns the leaf partitions that the write can change.
     pub fn leaves(&self) -> Vec<CollectionId> {
-        // The move of an old partition takes long, and must not block the insertion of new rows.
+        // So an insertion takes few locks, and does not wait for a change of a partition that it leaves alone.
         if let Some(Input::Ready(batches)) = &self.inserted
             && let [rows] = &batches[..]
             && let Some(reached) = self.router.leaves_for(rows)

@@ -299,6 +299,7 @@ impl<'a> Planner<'a> {
                 self.tables += 1;
                 (scan.extras.is_empty() || scan.hints.is_copied)
                     && !scan.collection.is_partitioned()
+                    && !scan.collection.is_cold()
             }
             Rel::Values { rows, .. } => self.spend(4 * rows.len()).is_some(),
             // Copies of a correlated CTE can get different constants, and must not share their rows.

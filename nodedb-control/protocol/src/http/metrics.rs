@@ -97,6 +97,7 @@ pub async fn text(worker: &Worker) -> Result<String> {
         line(&mut out, &format!("{name} {value}"));
     }
     seek_plans(&mut out, c);
+    tablespaces(&mut out, worker);
     live_queries(&mut out, &node.live);
     head(
         &mut out,
@@ -111,6 +112,7 @@ pub async fn text(worker: &Worker) -> Result<String> {
     health::write(&mut out, node, &reports);
     consumers(&mut out, worker);
     backups(&mut out, worker);
+    file_sets(&mut out, worker);
     if let Some(cluster) = node.cluster() {
         nodes(&mut out, cluster);
     }
@@ -129,6 +131,26 @@ fn seek_plans(out: &mut String, counters: &Counters) {
     }
 }
 
+/// The files in tablespaces, and their deletion.
+fn file_sets(out: &mut String, worker: &Worker) {
+    let (ledger, catalogs) = (&worker.node.ledger, worker.node.catalogs.snapshots());
+    let tables = catalogs.iter().flat_map(|own| own.all_collections());
+    let cold = tables.filter_map(|table| Some(table.properties.cold.as_ref()?.set.bytes));
+    let [released, deleted, failures] = [&ledger.released_bytes, &ledger.deleted, &ledger.failures]
+        .map(|counter| counter.load(Ordering::Relaxed));
+    #[rustfmt::skip]
+    let metrics = [
+        ("ndb_cold_bytes", "gauge", "Bytes of the files of cold tables.", cold.sum()),
+        ("ndb_released_file_set_bytes", "gauge", "Bytes of the file sets that nothing names and that are not deleted yet.", released),
+        ("ndb_file_set_deletions_total", "counter", "Folders that were deleted from tablespaces.", deleted),
+        ("ndb_file_set_deletion_failures_total", "counter", "Attempts to delete a folder from a tablespace that failed.", failures),
+    ];
+    for (name, kind, help, value) in metrics {
+        head(out, name, kind, help);
+        line(out, &format!("{name} {value}"));
+    }
+}
+
 /// How far the backups and the archive of this node have come.
 fn backups(out: &mut String, worker: &Worker) {
     let status = worker.node.backups.get().map(|backups| backups.status());
@@ -144,6 +166,20 @@ fn backups(out: &mut String, worker: &Worker) {
     ];
     for (name, kind, help, value) in metrics {
         head(out, name, kind, help);
+        line(out, &format!("{name} {value}"));
+    }
+}
+
+fn tablespaces(out: &mut String, worker: &Worker) {
+    let files = worker.node.file_sets.get();
+    let (fetched, written) = files.map_or((0, 0), |files| files.transferred_bytes());
+    #[rustfmt::skip]
+    let metrics = [
+        ("ndb_tablespace_fetched_bytes_total", "Bytes that were fetched from tablespaces.", fetched),
+        ("ndb_tablespace_written_bytes_total", "Bytes that were written to tablespaces.", written),
+    ];
+    for (name, help, value) in metrics {
+        head(out, name, "counter", help);
         line(out, &format!("{name} {value}"));
     }
 }

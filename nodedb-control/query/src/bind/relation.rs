@@ -278,8 +278,10 @@ impl Binder<'_> {
         self.statement.reads_catalog = true;
         self.statement.effects.shows.row_counts |=
             columns.iter().any(|column| column.name == "n_live_tup");
-        self.statement.effects.shows.sizes |=
-            matches!(own, Some("ndb_space" | "ndb_database_budgets"));
+        self.statement.effects.shows.sizes |= matches!(
+            own,
+            Some("ndb_space" | "ndb_database_budgets" | "ndb_file_sets")
+        );
         let schema = found
             .name
             .split_once('.')

@@ -96,8 +96,9 @@ pub enum Operation {
     /// `CLUSTER ON index`, or `SET WITHOUT CLUSTER` if `None`.
     ClusterOn(Option<Ident>),
     /// An `ALTER TABLE` operation that is accepted but keeps the table as it is. Examples are `SET WITHOUT OIDS` and
-    /// choosing the default tablespace or access method.
+    /// choosing the default access method.
     Keep,
+    SetTablespace(Ident),
     RowSecurity(RowSecurity),
     Triggers(super::trigger::Switch),
     SetOptions(Options),
@@ -385,8 +386,9 @@ fn property(parser: &mut Parser) -> ParseResult<Option<Operation>> {
         } else {
             parser.need("default").map(|()| ReplicaIdentity::Default)?
         })
+    } else if parser.eat("set tablespace") {
+        Operation::SetTablespace(parser.name()?)
     } else if parser.eat("set without oids")
-        || parser.after("set tablespace", table::tablespace)?.is_some()
         || parser
             .after("set access method", table::access_method)?
             .is_some()
@@ -605,7 +607,8 @@ impl Print for Operation {
             Operation::ClusterOn(None) => out.put("SET WITHOUT CLUSTER"),
             Operation::OfType(Some(name)) => out.put(("OF ", name)),
             Operation::OfType(None) => out.put("NOT OF"),
-            Operation::Keep => out.put("SET TABLESPACE pg_default"),
+            Operation::Keep => out.put("SET WITHOUT OIDS"),
+            Operation::SetTablespace(name) => out.put(("SET TABLESPACE ", name)),
             Operation::Attach(name, bound) => {
                 out.put(("ATTACH PARTITION ", name, clause(" ", bound)))
             }

@@ -83,6 +83,7 @@ pub enum Objects {
     Databases(Vec<Ident>),
     Streams(Vec<Ident>),
     Models(Vec<Ident>),
+    Tablespaces(Vec<Ident>),
     /// Types or domains.
     Types(Vec<ObjectName>),
     /// All tables or sequences in these schemas.
@@ -219,6 +220,9 @@ pub(super) fn objects(parser: &mut Parser) -> ParseResult<Objects> {
     if is_named && parser.eat("model") {
         return Ok(Objects::Models(idents(parser)?));
     }
+    if is_named && parser.eat("tablespace") {
+        return Ok(Objects::Tablespaces(idents(parser)?));
+    }
     if is_named && parser.eat("sequence") {
         return Ok(Objects::Sequences(names(parser)?));
     }
@@ -234,7 +238,7 @@ pub(super) fn objects(parser: &mut Parser) -> ParseResult<Objects> {
     if is_named && (parser.eat("type") || parser.eat("domain")) {
         return Ok(Objects::Types(names(parser)?));
     }
-    for other in ["language", "large", "foreign", "tablespace", "parameter"] {
+    for other in ["language", "large", "foreign", "parameter"] {
         if is_named && parser.eat(other) {
             let what = format!("a privilege on a {other}");
             return unsupported(what);
@@ -337,6 +341,7 @@ pub fn privileges(
                 ObjectKind::Stream => "stream",
                 ObjectKind::Routine => "function",
                 ObjectKind::Model => "model",
+                ObjectKind::Tablespace => "tablespace",
             };
             let message = format!("invalid privilege type {word} for {of}");
             return Err(Failure::new(SqlState::InvalidGrantOperation, message));
@@ -458,6 +463,7 @@ impl Print for Objects {
             Objects::Streams(names) => out.put(("CHANGE STREAM ", names)),
             Objects::Types(names) => out.put(("TYPE ", names)),
             Objects::Models(names) => out.put(("MODEL ", names)),
+            Objects::Tablespaces(names) => out.put(("TABLESPACE ", names)),
             Objects::AllIn(kind, schemas) => {
                 out.put((
                     "ALL ",

@@ -43,6 +43,7 @@ pub mod stream;
 pub mod subscription;
 mod syntax;
 pub mod table;
+pub mod tablespace;
 pub mod text_search;
 pub mod topic;
 pub mod transaction;

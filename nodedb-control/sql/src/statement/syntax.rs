@@ -124,6 +124,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("alter view", alter_table::alter, "ALTER VIEW", Schema, "Changes the name, the schema, the options or the owner of a view."),
     row("drop view", object::drop, "DROP VIEW", Schema, "Drops views."),
     row("create materialized view", view::create_materialized, "CREATE MATERIALIZED VIEW", Schema, "Stores the rows of a query."),
+    row("refresh iceberg", maintenance::refresh_iceberg, "REFRESH ICEBERG", Schema, "Publishes one snapshot of all tables that have the option `iceberg`, for other engines to read."),
     row("refresh materialized view", view::refresh, "REFRESH MATERIALIZED VIEW", Schema, "Recomputes the rows of a materialized view."),
     row("alter materialized view", alter_table::alter, "ALTER MATERIALIZED VIEW", Schema, "Renames a materialized view or one of its columns, or changes its schema, owner or storage parameters."),
     row("drop materialized view", schema::drop, "DROP MATERIALIZED VIEW", Schema, "Drops materialized views."),
@@ -221,6 +222,9 @@ pub const STATEMENTS: &[Syntax] = &[
     row("alter webhook", webhook::alter, "ALTER WEBHOOK", Schema, "Changes the URL, the secret, the options or the owner of a webhook."),
     row("drop webhook", object::drop, "DROP WEBHOOK", Schema, "Drops webhooks."),
     row("show webhooks", consumer::show, "SHOW", Inspection, "Lists webhooks. A superuser can add `WITH SECRETS`."),
+    row("create tablespace", super::tablespace::create, "CREATE TABLESPACE", Schema, "Names the place in a bucket for cold tables and Iceberg's files."),
+    row("alter tablespace", super::tablespace::alter, "ALTER TABLESPACE", Schema, "Changes the option `keep`, the name or the owner of a tablespace."),
+    row("drop tablespace", super::tablespace::drop, "DROP TABLESPACE", Schema, "Drops a tablespace that has no cold table."),
     row("create model", super::model::create, "CREATE MODEL", Schema, "Defines an embedding model, which turns texts into vectors."),
     row("alter model", super::model::alter, "ALTER MODEL", Schema, "Changes the options, the name or the owner of a model."),
     row("drop model", object::drop, "DROP MODEL", Schema, "Drops models."),
@@ -231,6 +235,8 @@ pub const STATEMENTS: &[Syntax] = &[
     row("wait for", consumer::wait, "WAIT", Inspection, "Waits until one consumer, or all, have applied what is committed."),
     row("show consumers", consumer::show, "SHOW", Inspection, "Lists consumers with their position, lag, state and last error."),
     row("show dead letters", consumer::show, "SHOW", Inspection, "Lists the events that a consumer failed to process."),
+    row("create partitions", maintenance::create_partitions, "CREATE PARTITIONS", Schema, "Creates the missing partitions of a table with a `period`, for a range of times."),
+    row("maintain partitions", maintenance::maintain_partitions, "MAINTAIN PARTITIONS", Schema, "Applies the options `period`, `cold_after` and `retention` of a partitioned table now."),
     row("vacuum", maintenance::vacuum, "VACUUM", Inspection, "Returns free space to the file system. With `FULL`, it also removes erased values from the files."),
     row("analyze", maintenance::vacuum, "ANALYZE", Inspection, "Samples tables for the planner now. This also happens automatically."),
     row("analyse", maintenance::vacuum, "ANALYZE", Inspection, "The same as `ANALYZE`."),
@@ -273,7 +279,7 @@ pub const UNSUPPORTED_OBJECTS: &[&str] = &[
     "default conversion", "event trigger", "foreign data wrapper", "foreign table",
     "language", "large object", "procedural language",
     "publication", "server",
-    "system", "tablespace", "text search", "transform",
+    "system", "text search", "transform",
 ];
 
 /// The forms of `DROP` that succeed although their kind is in [`UNSUPPORTED_OBJECTS`]. See [`super::absent`].

@@ -248,7 +248,7 @@ pub(super) fn persistence(parser: &mut Parser) -> ParseResult<Persistence> {
     }
 }
 
-/// Parses the name after `TABLESPACE`. Fails unless it is `pg_default`, the only tablespace.
+/// Parses the name after `TABLESPACE`. Fails unless it is `pg_default`: only `SET TABLESPACE` makes a table cold.
 pub(super) fn tablespace(parser: &mut Parser) -> ParseResult<()> {
     only_name(parser, "pg_default", "tablespace")
 }

@@ -17,6 +17,7 @@
 //! | [`database`], [`role`], [`namespace`], [`sequence`], `access`, `comment` | the rows of other objects, and their parts |
 //! | [`serial`], [`key_value`] | defaults that call sequences, and the options of key-value tables |
 //! | [`stream_history`] | the schema changes that readers of a change stream must know |
+//! | [`file_set`] | the rows of the ledger of folders in tablespaces |
 //! | [`audit`] | the rows of the audit log and their hash chain |
 
 pub(crate) mod access;
@@ -26,6 +27,7 @@ pub(crate) mod comment;
 pub mod consumer;
 pub mod database;
 pub mod dependency;
+pub mod file_set;
 pub mod footprint;
 pub mod group;
 pub mod key_value;

@@ -1,5 +1,8 @@
 //! The properties of tables and indexes as the rows of the catalog store them. Those without any have no member.
 
+use std::sync::Arc;
+
+use nodedb_types::file_set::{Cold, FileSet};
 use nodedb_types::history::Versioning;
 use nodedb_types::partition::{Bound, Limit, Partition, Partitioning, Strategy};
 use nodedb_types::properties::{
@@ -47,6 +50,12 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
     }
     if !own.statistics.is_empty() {
         json["statistics"] = own.statistics.iter().map(statistics_json).collect();
+    }
+    if let Some(cold) = &own.cold {
+        json["cold"] = json!([cold.set.to_json(), cold.positions]);
+    }
+    if let Some(name) = &own.iceberg {
+        json["iceberg"] = json!(name);
     }
     match &own.sharding {
         Sharding::Key => {}
@@ -98,6 +107,13 @@ pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
             })
         })?,
         history_of: None,
+        cold: optional(&own["cold"], |own| {
+            Some(Arc::new(Cold {
+                set: FileSet::from_json(&own[0])?,
+                positions: serde_json::from_value(own[1].clone()).ok()?,
+            }))
+        })?,
+        iceberg: own["iceberg"].as_str().map(str::to_owned),
         ignores_foreign_keys: own["ignores_foreign_keys"] == true,
         of_type: own["of_type"].as_u64().map(|id| CollectionId(id as u32)),
         statistics: optional(&own["statistics"], |all| {

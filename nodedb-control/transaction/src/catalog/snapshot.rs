@@ -760,6 +760,10 @@ impl Catalog for SessionCatalog {
         self.snapshot.configurations().cloned().collect()
     }
 
+    fn tablespace(&self) -> Option<Arc<nodedb_types::file_set::Tablespace>> {
+        self.snapshot.tablespace().cloned()
+    }
+
     fn collations(&self) -> Vec<Arc<nodedb_expr::collation::UserCollation>> {
         self.snapshot.collations().cloned().collect()
     }

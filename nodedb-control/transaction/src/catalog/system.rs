@@ -23,6 +23,8 @@
 //! | 20 | sys.stream_options | id of a stream | its column list, filter and format ([`super::stream`]) |
 //! | 21 | sys.histories | number | a start or a tenure: its id, branch point and wall times (`persist::lineage`) |
 //! | 24 | sys.sync | kind, object and more | stamps, conflicts and replicas ([`super::sync`]) |
+//! | 25 | sys.file_sets | URL of a folder in a tablespace | its purpose, writer, size and release ([`super::file_set`]) |
+//! | 26 | sys.iceberg | kind, database, table and number | published snapshots, and copies of local rows (`ddl::lake::iceberg::state`) |
 //!
 //! Types are stored in the stable spelling of `DataType::spelling`. Rows are on shard 0, whatever their keys hash
 //! to. Only sys.audit and sys.sync use the other shards too.
@@ -70,6 +72,8 @@ pub const SCHEDULE_RUNS: CollectionId = CollectionId(19);
 pub const STREAM_OPTIONS: CollectionId = CollectionId(20);
 pub const HISTORIES: CollectionId = CollectionId(21);
 pub const SYNC: CollectionId = CollectionId(24);
+pub const FILE_SETS: CollectionId = CollectionId(25);
+pub const ICEBERG: CollectionId = CollectionId(26);
 
 /// Builds the primary key for a system table that has several numbered rows per object: `of * 2^32 + number`. For
 /// example, `of` is the id of a topic and `number` is one of its partitions.
@@ -268,6 +272,12 @@ fn of_activity() -> Vec<Arc<Collection>> {
             ],
         ),
         table(SYNC, "sys.sync", &super::sync::COLUMNS),
+        table(FILE_SETS, "sys.file_sets", &super::file_set::COLUMNS),
+        table(
+            ICEBERG,
+            "sys.iceberg",
+            &["key", "summary", "details"].map(|name| (name, text, true)),
+        ),
     ]
 }
 

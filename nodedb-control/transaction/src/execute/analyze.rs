@@ -24,6 +24,11 @@ const SAMPLE_BYTES_MAX: usize = 16 << 20;
 /// Counts the committed rows of a table.
 pub fn count(worker: &Worker, table: CollectionId) -> LocalBoxFuture<'_, Result<u64>> {
     Box::pin(async move {
+        let catalog = worker.catalog.load();
+        let listed = catalog.collection_by_id(table);
+        if let Some(cold) = listed.and_then(|own| own.properties.cold.as_ref()) {
+            return Ok(cold.set.rows);
+        }
         let snapshot = worker.slot.acquire();
         count_at(worker, &worker.system_statement(snapshot.snapshot()), table).await
     })
@@ -56,6 +61,12 @@ async fn sample(worker: &Worker, table: &Arc<Collection>, deadline: &Deadline) -
     let (all, catalog) = (&worker.node.sessions.tables, worker.catalog.load());
     let statistics = all.of(table.id);
     let (seen, snapshot) = (statistics.changes(), worker.slot.acquire());
+    if let Some(cold) = &table.properties.cold {
+        // A sample would fetch files.
+        statistics.set_count(cold.set.rows, seen);
+        statistics.set_analyzed(seen);
+        return Ok(());
+    }
     let statement = worker.statement_for(deadline.claimant(), snapshot.snapshot());
     let rows = count_at(worker, &statement, table.id).await?;
     drop(snapshot);

@@ -3,7 +3,9 @@
 //! Each relational statement has a task on its worker that opens its scans and holds its snapshot. The executor reaches
 //! the task over a bounded channel and reads the reply streams itself. The task ends when the query ends or is dropped.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use arrow::array::RecordBatch;
 use futures::channel::{mpsc, oneshot};
@@ -20,17 +22,20 @@ use nodedb_executor::{
     run_seeks, run_small, run_small_parts,
 };
 use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::catalog::file_sets::{CountBytes, FileSets};
 use nodedb_expr::statistics::ScanStatistics;
 use nodedb_planner::plan::relational::{CachedPlan, RelationalPlan, one_row};
 use nodedb_planner::plan::seek::SeekPlan;
 use nodedb_planner::plan::small::Mode;
 use nodedb_planner::small::Request;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::row::EncodedRows;
-use nodedb_types::{Failure, Result, Value};
+use nodedb_types::{CollectionId, Failure, Result, SqlState, Value};
 
 use super::read::{self, Rows};
 use super::{analyze, lazy};
 use crate::node::Counters;
+use crate::node::cancel::Cancel;
 use crate::transaction::{Command, StatementContext};
 use nodedb_dispatch::collect::{broken_off, unexpected};
 
@@ -48,6 +53,10 @@ type Answer = oneshot::Sender<Result<Vec<ReplyReader>>>;
 /// The executor's end.
 struct Port {
     asks: mpsc::Sender<(Ask, Answer)>,
+    files: Option<Arc<dyn FileSets>>,
+    /// Has the count of the bytes that the statement has fetched from a tablespace.
+    statement: Arc<Cancel>,
+    cold_bytes_max: Option<u64>,
 }
 
 impl Port {
@@ -66,6 +75,22 @@ impl Port {
 }
 
 impl Scans for Port {
+    fn file_sets(&self) -> Result<(Arc<dyn FileSets>, CountBytes)> {
+        let files = self.files.clone();
+        let files =
+            files.ok_or_else(|| Failure::unsupported("a cold table on this kind of node"))?;
+        let (statement, most) = (self.statement.clone(), self.cold_bytes_max);
+        let asks = self.asks.clone();
+        let count = move |bytes: u64| {
+            // The open channel keeps the snapshot, which keeps the files from being deleted (H6).
+            let _ = &asks;
+            let total = statement.cold_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+            let exceeded = most.filter(|most| total > *most);
+            exceeded.map_or(Ok(()), |most| Err(Limit::ColdBytes.exceeded(most)))
+        };
+        Ok((files, Arc::new(count)))
+    }
+
     fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<ScanStream>>> {
         self.open(Ask::Query(Box::new(query)))
     }
@@ -205,6 +230,66 @@ pub async fn cached(context: &StatementContext, plan: &CachedPlan) -> Result<Opt
         .map(SmallResult::into_stream))
 }
 
+/// Returns the partitions among a query's tables, if the query was planned for the catalog that its snapshot belongs to.
+/// Otherwise the cores must check all tables at each request. They cannot do that for a cold table, whose files would lack
+/// commits that the snapshot has. So this fails with 40001 (retry) if one has been replaced.
+fn pinned_partitions(
+    context: &StatementContext,
+    plan: &mut RelationalPlan,
+) -> Result<BTreeSet<CollectionId>> {
+    if context.schema_versions.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let catalog = match &context.command {
+        Some(command) => command.transaction.catalog(),
+        None => context.worker.catalog.load(),
+    };
+    if catalog.version() == context.catalog_version {
+        let tables = context.schema_versions.iter();
+        let tables = tables.filter_map(|(id, _)| catalog.collection_by_id(*id));
+        return Ok(tables
+            .filter(|own| own.bound().is_some())
+            .map(|own| own.id)
+            .collect());
+    }
+    let mut is_replaced = false;
+    plan.query.rel.scans_mut(&mut |scan| {
+        let tree = scan.partitions.iter().flat_map(|tree| &tree.leaves);
+        let mut tables = tree
+            .map(|leaf| &leaf.scan.collection)
+            .chain([&scan.collection]);
+        is_replaced |=
+            tables.any(|own| own.is_cold() && catalog.collection_by_id(own.id).is_none());
+    });
+    if is_replaced {
+        let message = "the schema has changed since the statement was planned";
+        return Err(Failure::new(SqlState::SerializationFailure, message));
+    }
+    Ok(BTreeSet::new())
+}
+
+/// Returns the description of a query for its scan of `table`. It names none of the other `partitions`, so that a long
+/// query survives when one that it does not read any more is moved or dropped.
+fn of_scan(
+    statement: &Arc<Statement>,
+    partitions: &BTreeSet<CollectionId>,
+    table: CollectionId,
+) -> Arc<Statement> {
+    if partitions.is_empty() {
+        return statement.clone();
+    }
+    let versions = statement.schema_versions.iter().copied();
+    Arc::new(Statement {
+        schema_versions: versions
+            .filter(|(id, _)| *id == table || !partitions.contains(id))
+            .collect(),
+        trace: statement.trace.clone(),
+        account: statement.account.clone(),
+        transaction_ref: statement.transaction_ref.clone(),
+        ..**statement
+    })
+}
+
 /// Starts executing a relational plan, and returns once its first rows are ready. A query with `FROM` tries the small
 /// executor first.
 pub fn relational(
@@ -245,6 +330,7 @@ pub fn relational(
                 return Ok(result.into_stream());
             }
         }
+        let partitions = pinned_partitions(&statement_context, &mut plan)?;
         let (asks, mut waiting) = mpsc::channel(ASKS);
         let routines = statement_context
             .routines
@@ -257,7 +343,12 @@ pub fn relational(
         let role = statement_context.nested_role();
         let context = RunContext {
             routines: routines.map(|routines| routines.port(role)),
-            scans: Arc::new(Port { asks }),
+            scans: Arc::new(Port {
+                asks,
+                files: statement_context.worker.node.file_sets.get().cloned(),
+                statement: statement_context.deadline.cancel.clone(),
+                cold_bytes_max: statement.account.cold_bytes_max(),
+            }),
             account: statement.account.clone(),
             explain: explain.clone(),
             foreign_keys_hold: small.foreign_keys_hold,
@@ -277,6 +368,7 @@ pub fn relational(
             while let Some((ask, answer)) = waiting.next().await {
                 let opened = match ask {
                     Ask::Query(query) => {
+                        let statement = of_scan(&statement, &partitions, query.collection);
                         read::ask_ranked(&statement_context, &statement, &(*query).into()).await
                     }
                     Ask::Count(tables) => {
@@ -287,7 +379,10 @@ pub fn relational(
                             .await;
                         Ok(Vec::new())
                     }
-                    Ask::Get(get) => Ok(read::ask_keys(&statement_context, &statement, get).await),
+                    Ask::Get(get) => {
+                        let statement = of_scan(&statement, &partitions, get.collection);
+                        Ok(read::ask_keys(&statement_context, &statement, get).await)
+                    }
                 };
                 // A query that ended meanwhile does not want it any more.
                 let _ = answer.send(opened);

@@ -95,7 +95,7 @@ impl SessionTables for Registry {
             "ndb_nodes" => Some(Arc::new(super::cluster::NodeTable(
                 self.cluster.get().cloned(),
             ))),
-            view @ ("ndb_space" | "ndb_database_budgets") => {
+            view @ ("ndb_space" | "ndb_database_budgets" | "ndb_file_sets") => {
                 let space = super::space::SpaceTable {
                     node: Arc::downgrade(&self.node()?),
                     catalog: reader.snapshot.clone(),
@@ -103,6 +103,7 @@ impl SessionTables for Registry {
                 };
                 match view {
                     "ndb_space" => Some(Arc::new(space)),
+                    "ndb_file_sets" => Some(Arc::new(super::space::FileSetTable(space))),
                     _ => Some(Arc::new(super::space::BudgetTable(space))),
                 }
             }

@@ -37,6 +37,8 @@ pub struct Cancel {
     is_stopping: AtomicBool,
     /// The flag of the task that serves the session's client.
     task: OnceLock<Arc<Cancel>>,
+    /// What the running statement has fetched from a tablespace, with the statements that are nested in it.
+    pub(crate) cold_bytes: std::sync::atomic::AtomicU64,
 }
 
 tokio::task_local! {
@@ -126,6 +128,7 @@ impl Cancel {
     /// Clears the cancel flag at the start of a statement, so that an earlier cancel request does not affect it.
     pub fn clear(&self) {
         self.raised.store(false, Ordering::SeqCst);
+        self.cold_bytes.store(0, Ordering::Relaxed);
         // In this order, so that an end of the session that comes in between is not lost.
         if self.terminated.load(Ordering::SeqCst) {
             self.raised.store(true, Ordering::SeqCst);

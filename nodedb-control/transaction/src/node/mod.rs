@@ -13,6 +13,7 @@ pub mod consumers;
 pub mod extension_folder;
 pub mod ids;
 pub mod job;
+pub mod ledger;
 pub mod lineage;
 pub mod listed;
 pub mod live;
@@ -52,6 +53,7 @@ use nodedb_bridge::request::Statement;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::trace::Tracer;
 use nodedb_expr::catalog::environment::{Environment, RandomCounter, RowIds};
+use nodedb_expr::catalog::file_sets::FileSets;
 use nodedb_expr::catalog::{Connection, Files, SessionInfo, Sessions, Signal};
 use nodedb_query::plans::PlanCache;
 use nodedb_query::settings::server::ServerSettings;
@@ -113,6 +115,7 @@ pub struct Node {
     pub jobs: Jobs,
     pub audit: audit::Log,
     pub space: space::State,
+    pub ledger: ledger::Ledger,
     pub sessions: Arc<Registry>,
     /// Whether clients on other machines can reach the node. If so, the superuser must have a password.
     pub is_on_network: AtomicBool,
@@ -148,6 +151,8 @@ pub struct Node {
     pub backups: OnceLock<Arc<dyn Backups>>,
     /// Lets queries read files on the server's machine as tables. The server sets it at startup.
     pub files: OnceLock<Arc<dyn Files>>,
+    /// Reads and writes the files of tablespaces. The server sets it at startup.
+    pub file_sets: OnceLock<Arc<dyn FileSets>>,
     /// The tracer, which the server sets at startup if it exports traces.
     pub tracer: OnceLock<Arc<Tracer>>,
     /// The handler for a fatal error. It is called when the node cannot tell whether a commit decision has reached the
@@ -221,6 +226,7 @@ impl Node {
             jobs: Jobs::default(),
             audit: audit::Log::default(),
             space: space::State::default(),
+            ledger: ledger::Ledger::default(),
             sessions,
             is_on_network: AtomicBool::new(false),
             listeners: OnceLock::new(),
@@ -245,6 +251,7 @@ impl Node {
             backups: OnceLock::new(),
             lineage: Arc::default(),
             files: OnceLock::new(),
+            file_sets: OnceLock::new(),
             tracer: OnceLock::new(),
             // A row without a key is named by a timestamp, which no other row ever gets.
             row_ids: Arc::new(move |count| ids.reserve(count).start),
@@ -337,6 +344,12 @@ impl Sessions for Node {
 }
 
 impl Node {
+    /// Returns the access to the files of tablespaces. Fails with 0A000 if the node has none.
+    pub fn file_sets(&self) -> Result<Arc<dyn FileSets>> {
+        let files = self.file_sets.get().cloned();
+        files.ok_or_else(|| Failure::unsupported("a tablespace on this kind of node"))
+    }
+
     /// Returns the node's cluster state, or `None` if it belongs to no cluster.
     pub fn cluster(&self) -> Option<&Arc<cluster::Cluster>> {
         self.sessions.cluster.get()

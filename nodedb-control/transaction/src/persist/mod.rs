@@ -6,8 +6,10 @@
 pub mod audit;
 pub mod boot;
 pub mod census;
+pub mod changed;
 pub mod consumer;
 pub mod cores;
+pub mod file_sets;
 pub mod follower;
 pub mod ids;
 pub mod lineage;

@@ -108,6 +108,9 @@ pub struct Deferred {
     pub(super) admission: RefCell<Option<super::admission::Admission>>,
     /// The ids that each statement has drawn for new objects. They stay reserved until it is undone or the transaction ends.
     pub ids: RefCell<Vec<(CommandNumber, crate::node::ids::Drawn)>>,
+    /// The folders in a tablespace that it writes or names. They are held until it is dropped, which is after its commit has
+    /// published the catalog.
+    pub folders: RefCell<Vec<crate::node::ledger::Hold>>,
 }
 
 impl Deferred {

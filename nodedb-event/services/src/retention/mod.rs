@@ -15,11 +15,10 @@
 //! 3. After a number of failures the job moves to the next table. The pass continues in the next run.
 
 pub mod expiry;
+pub mod file_sets;
 pub mod history;
 pub mod partitions;
 mod span;
-
-pub use nodedb_ddl::lake::sweep::Sweep;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The background job that creates, moves and drops the partitions of tables with `period`, `cold_after` or `retention`.
 //!
-//! Each owner has a task, so a long move delays only her own tables (B2). A task ends after one move, so that new
-//! partitions do not wait for a backlog of moves.
+//! Each owner has one task for moves and one for the other steps. So a long move delays only that owner's other moves (B2),
+//! and no new partition waits for the store (O1).
 //!
 //! A step that fails is tried again after a pause that doubles, and does not delay other steps. Writers queue behind a
 //! step that waits for a lock. So after such a wait has failed, the whole table pauses for twenty times as long. The wait
@@ -37,8 +37,8 @@ const QUIET_US: i64 = 3_600_000_000;
 /// The background job for the partitions of one database.
 #[derive(Default)]
 pub struct PartitionAging {
-    /// A task holds the lock while it works on the tables of that owner.
-    owners: BTreeMap<RoleId, Arc<Mutex<Tables>>>,
+    /// For each owner, the state of the other steps and that of the moves. A task holds the lock while it works.
+    owners: BTreeMap<RoleId, [Arc<Mutex<Tables>>; 2]>,
 }
 
 type Tables = HashMap<CollectionId, Progress>;
@@ -75,8 +75,13 @@ impl BackgroundJob for PartitionAging {
             }
             self.owners.retain(|owner, _| owned.contains_key(owner));
             for (owner, tables) in owned {
-                if let Some(known) = self.owners.entry(owner).or_default().try_lock_owned() {
-                    context.spawn(move |context| advance_all(context, known, tables))?;
+                let states = self.owners.entry(owner).or_default();
+                for (state, are_moves) in states.iter().zip([false, true]) {
+                    if let Some(known) = state.try_lock_owned() {
+                        let tables = tables.clone();
+                        context
+                            .spawn(move |context| advance_all(context, known, tables, are_moves))?;
+                    }
                 }
             }
             Ok(())
@@ -84,34 +89,33 @@ impl BackgroundJob for PartitionAging {
     }
 }
 
-/// Creates and drops the partitions of one owner's tables, and then moves one.
+/// Moves one partition of an owner's tables if `are_moves`, and otherwise creates and drops those that are due.
 async fn advance_all(
     context: JobContext,
     mut known: OwnedMutexGuard<Tables>,
     mut tables: Vec<CollectionId>,
+    are_moves: bool,
 ) {
     known.retain(|id, _| tables.contains(id));
     tables.sort_by_key(|id| known.get(id).map(|own| own.moved_ns));
     let (worker, sessions) = (&context.worker, context.worker.node.sessions.activities());
-    for are_moves in [false, true] {
-        for id in &tables {
-            let Some(table) = worker.catalog.load().collection_by_id(*id).cloned() else {
-                continue;
-            };
-            if sessions.iter().any(|own| own.is_loading(table.first_id())) {
-                continue;
-            }
-            let progress = known.entry(*id).or_default();
-            match progress.advance(&context, &table, are_moves).await {
-                Ok(true) => return,
-                Ok(false) => {}
-                // A partition was dropped or moved meanwhile.
-                Err(failure) if failure.retry() => {}
-                Err(failure) => {
-                    let now_ns = worker.runtime.now_ns();
-                    progress.for_locks.double(now_ns, TABLE_PAUSE_NS_MAX);
-                    report(worker, &table, None, &failure);
-                }
+    for id in &tables {
+        let Some(table) = worker.catalog.load().collection_by_id(*id).cloned() else {
+            continue;
+        };
+        if sessions.iter().any(|own| own.is_loading(table.first_id())) {
+            continue;
+        }
+        let progress = known.entry(*id).or_default();
+        match progress.advance(&context, &table, are_moves).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            // A partition was dropped or moved meanwhile.
+            Err(failure) if failure.retry() => {}
+            Err(failure) => {
+                let now_ns = worker.runtime.now_ns();
+                progress.for_locks.double(now_ns, TABLE_PAUSE_NS_MAX);
+                report(worker, &table, None, &failure);
             }
         }
     }
@@ -142,6 +146,12 @@ impl Progress {
             let session = Session::of_owner(worker, Origin::default(), table)?;
             let mut statement = session.statement_context([].into(), &session.deadline());
             let wait_ns = self.for_locks.length_ns.max(SECOND_NS) / PAUSE_PER_WAIT;
+            // A move waits after it has written its files, and only for the writers of an old partition.
+            let wait_ns = if are_moves {
+                wait_ns.max(SECOND_NS)
+            } else {
+                wait_ns
+            };
             statement.lock_timeouts.lock_timeout_ns = Some(wait_ns);
             let done = change_partitions(&session, statement, table.id, step).await;
             let now_ns = worker.runtime.now_ns();

@@ -15,6 +15,7 @@ use nodedb_types::partition::Bound;
 use nodedb_types::text::Formats;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, key};
 
+use crate::attempt::Definition;
 use crate::change::DdlContext;
 use crate::stop::Stop;
 use crate::table::rewrite;
@@ -27,6 +28,26 @@ pub(super) fn contains(catalog: &Snapshot, of: DataType, part: &UserType) -> boo
             let has_it = |inner: &Declared| contains(catalog, inner.data_type, part);
             own.id == part.id || own.parts().iter().any(has_it)
         })
+}
+
+/// Fails with 0A000 if a cold table has values of the locked type `of`, whose text is about to change. Its files hold that text.
+pub(super) async fn refuse_cold(ddl: &DdlContext, of: &UserType, stop: &mut Stop) -> Result<()> {
+    let catalog = ddl.catalog();
+    let tables = catalog
+        .tablespace()
+        .into_iter()
+        .flat_map(|_| catalog.all_collections());
+    for table in tables {
+        if table
+            .shown()
+            .any(|(_, own)| contains(&catalog, own.data_type, of))
+        {
+            table.refuse_cold(&format!("changing the text of type {}", of.name))?;
+            // A move that is under way has written the old text.
+            ddl.rely_on(Definition::Table(table.id), stop).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Rewrites each table that stores the locked enum `of`. The catalog already has `new`, its renumbered version.

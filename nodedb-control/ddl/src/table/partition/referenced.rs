@@ -26,6 +26,12 @@ pub(crate) async fn lock_leaves(
         let catalog = ddl.catalog();
         let table = catalog.require(&name)?;
         ddl.lock_exclusive(table.id, stop).await?;
+        table.refuse_cold("a referenced key")?;
+        if super::aging::cold_after(table)?.is_some() {
+            return Err(Failure::unsupported(
+                "a foreign key to a table with cold_after",
+            ));
+        }
         let key = catalog.narrowed(key, table);
         let mut indexes = catalog.indexes_of(table.id);
         if !key.is_to(&table.key)

@@ -22,7 +22,7 @@ use crate::run::stream::source;
 /// With more keys than this, all rows are read, and the catalog keeps them for its next readers.
 const KEYS_MAX: usize = 64;
 /// A longer list of constants is not compared with the statistics of each row group.
-const PRUNED_KEYS_MAX: usize = 4096;
+pub(super) const PRUNED_KEYS_MAX: usize = 4096;
 
 /// The keys by which a table can be looked up, each with the position of its column.
 #[derive(Clone)]
@@ -125,7 +125,7 @@ fn pruning_of(term: &Expr, columns: &Columns) -> Option<Pruning> {
     }
 }
 
-fn all_of(terms: &[Expr], columns: &Columns) -> Pruning {
+pub(super) fn all_of(terms: &[Expr], columns: &Columns) -> Pruning {
     Pruning::And(
         terms
             .iter()

@@ -45,7 +45,7 @@ pub(in crate::function) static FUNCTIONS: &[Function] = &[
     look_rows("pg_partition_tree", &[RELATION], |_| TREE.array_type(), partition_tree, "a row for a partitioned table or index, and for each partition below it"),
     look("pg_collation_actual_version", &[INT8], TEXT_TYPE, |v, l| of_existing("pg_collation", "collation", Value::Null, v, l), "NULL: collations have no versions"),
     look("pg_database_collation_actual_version", &[INT8], TEXT_TYPE, |v, l| of_existing("pg_database", "database", Value::Null, v, l), "NULL: collations have no versions"),
-    look("pg_tablespace_location", &[INT8], TEXT_TYPE, |v, l| of_existing("pg_tablespace", "tablespace", "".into(), v, l), "an empty text: the only tablespace is in the data directory"),
+    look("pg_tablespace_location", &[INT8], TEXT_TYPE, tablespace_location, "the URL of a tablespace, or an empty text for `pg_default`"),
     look("brin_summarize_new_values", &[RELATION], I, |v, l| maintain("brin", 0i32.into(), v, l), NO_WORK),
     look("brin_summarize_range", &[RELATION, INT8], I, |v, l| maintain("brin", 0i32.into(), v, l), NO_WORK),
     look("gin_clean_pending_list", &[RELATION], DataType::Int8, |v, l| maintain("gin", 0i64.into(), v, l), NO_WORK),
@@ -91,6 +91,21 @@ fn of_existing(
     } else {
     Err(Failure::new(SqlState::UndefinedObject, format!("{kind} with OID {oid} does not exist")))
     })
+}
+
+fn tablespace_location(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    let own = match values {
+        [Value::Int8(oid)] => lookup.tablespace(*oid),
+        _ => None,
+    };
+    let location = own.map(|own| own.location.clone()).unwrap_or_default();
+    of_existing(
+        "pg_tablespace",
+        "tablespace",
+        Value::Text(location),
+        values,
+        lookup,
+    )
 }
 
 /// The events that a relation accepts. With `column`, only that column counts for `UPDATE`.

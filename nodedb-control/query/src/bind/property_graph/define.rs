@@ -257,6 +257,7 @@ fn element_table<'t>(binder: &mut Binder<'_>, written: &'t ElementTable) -> Resu
     }
     if let Some(table) = catalog.collection(&name) {
         table.refuse_partitioned("a property graph")?;
+        table.refuse_cold("a property graph")?;
     }
     (relation.name, relation.schema) = (alias, None);
     let mut table = Table {

@@ -22,6 +22,7 @@ mod model;
 mod property_graph;
 mod routine;
 mod schedule;
+mod tablespace;
 mod user_type;
 mod view;
 mod webhook;
@@ -148,6 +149,7 @@ kinds! {
     /// A text search configuration.
     Configuration(nodedb_expr::text_search::configuration::UserConfiguration) = configuration::ENTRY,
     AuthProvider(AuthProvider) = auth_provider::ENTRY,
+    Tablespace(nodedb_types::file_set::Tablespace) = tablespace::ENTRY,
 }
 
 impl Kind {

@@ -38,6 +38,11 @@ impl Snapshot {
         self
     }
 
+    /// Returns the timestamp that [`Snapshot::with_filled`] has recorded for a collection, if any.
+    pub fn filled_at(&self, id: CollectionId) -> Option<CommitTs> {
+        self.filled.get(&id).copied()
+    }
+
     /// Whether `snapshot` is too old to see all rows of the collection. This happens if the rows were copied into it
     /// later, as in a table rewrite.
     pub fn is_filled_after(&self, id: CollectionId, snapshot: CommitTs) -> bool {

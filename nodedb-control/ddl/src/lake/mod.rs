@@ -1,0 +1,7 @@
+//! Tablespaces, cold tables and Iceberg. `docs/internals/lake.md` has the laws H1 to H7.
+
+pub(crate) mod export;
+pub mod iceberg;
+pub mod ledger;
+pub mod sweep;
+pub(crate) mod tablespace;
