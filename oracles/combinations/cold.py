@@ -9,7 +9,7 @@ import re
 from .connection import ANY_ROLE, OWNER, Difference, literal, quote
 from .draw import Draw
 
-READ_ONLY = ("55000", "cold table")
+READ_ONLY = ("55000", " is cold")
 ENGINES = ("document_strict", "columnar")
 # The types that have values which Iceberg cannot hold.
 UNFIT_TYPES = ("timestamp(1) without time zone", "integer[]")
@@ -55,7 +55,7 @@ class Mover:
         """Sometimes moves a table. No transaction may be open."""
         if not self._is_active:
             return
-        if self._draw.chance(0.25) and (leaves := self._leaves()):
+        if self._draw.chance(0.4) and (leaves := self._leaves()):
             self._move_out(self._draw.choice(leaves))
         if self._draw.chance(0.12) and (cold := sorted(self._node.must(COLD_TABLES, ANY_ROLE))):
             self._move(self._draw.choice(cold)[0], "pg_default")

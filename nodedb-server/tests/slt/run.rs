@@ -86,8 +86,8 @@ pub fn file(path: &Path, channel: &mut Channel, cores: u16, known: &Known, repor
         report.listed += 1;
         return;
     }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let folder = folder.path().to_string_lossy();
+    let folder = nodedb_testing::TempDir::new("slt-files");
+    let folder = folder.0.to_string_lossy();
     for record in script::read(path) {
         let outcome = channel.run(&record.sql.replace("__TEST_DIR__", &folder));
         let problem = compare(&record, outcome);

@@ -37,7 +37,7 @@ const RATCHETS: &[Ratchet] = &[
         keyword: "fn",
         unit: "lines",
         measure: <[Line]>::len,
-        size_max: 202,
+        size_max: 197,
         large: 100,
         large_count_max: 23,
         fix: "split the function into steps with names",

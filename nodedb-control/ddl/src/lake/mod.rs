@@ -4,4 +4,3 @@ pub(crate) mod export;
 pub mod iceberg;
 pub mod ledger;
 pub mod sweep;
-pub(crate) mod tablespace;

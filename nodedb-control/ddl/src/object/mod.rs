@@ -16,6 +16,7 @@ pub mod property_graph;
 mod recorded;
 pub mod routine;
 pub mod schedule;
+pub(crate) mod tablespace;
 pub mod user_type;
 pub mod view;
 pub mod webhook;
@@ -45,9 +46,7 @@ pub(super) async fn run(
         ObjectStatement::Group(own) => Box::pin(group::run(ddl, own, stop)).await,
         ObjectStatement::Webhook(own) => Box::pin(webhook::run(ddl, own, stop)).await,
         ObjectStatement::Model(own) => Box::pin(model::run(ddl, own, stop)).await,
-        ObjectStatement::Tablespace(own) => {
-            Box::pin(crate::lake::tablespace::run(ddl, own, stop)).await
-        }
+        ObjectStatement::Tablespace(own) => Box::pin(tablespace::run(ddl, own, stop)).await,
         ObjectStatement::EndUser(own) => Box::pin(end_user::run(ddl, own, stop)).await,
         ObjectStatement::Schedule(own) => Box::pin(schedule::run(ddl, own, stop)).await,
         ObjectStatement::Graph(own) => Box::pin(property_graph::run(ddl, own, stop)).await,

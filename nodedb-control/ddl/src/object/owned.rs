@@ -111,7 +111,7 @@ pub(crate) async fn lock_to_drop(
 }
 
 /// Locks an object that the role owns. Fails with 42704 if it does not exist.
-pub(crate) async fn require_own(
+pub(super) async fn require_own(
     ddl: &DdlContext,
     kind: Kind,
     name: &RelationName,
@@ -133,7 +133,7 @@ pub(crate) fn check_member(ddl: &DdlContext, of: &Role) -> Result<()> {
 }
 
 /// Runs `ALTER … OWNER TO`. The current role must own the object, and be a member of the role `to`.
-pub(crate) async fn change_owner(
+pub(super) async fn change_owner(
     ddl: &DdlContext,
     kind: Kind,
     name: &RelationName,

@@ -66,7 +66,7 @@ pub(super) async fn begin(
     }
     let ddl = &rewrite::owner_of(ddl, &table);
     if is_new(COLD_AFTER) {
-        crate::lake::tablespace::lock_to_write(ddl, &tablespace(&ddl.catalog())?, stop).await?;
+        crate::object::tablespace::lock_to_write(ddl, &tablespace(&ddl.catalog())?, stop).await?;
     }
     if is_new(PERIOD) {
         for span in upcoming(&ddl.catalog(), &table, node)? {

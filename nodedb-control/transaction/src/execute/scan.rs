@@ -290,6 +290,31 @@ fn of_scan(
     })
 }
 
+/// Sends the cores what the executor asks for. `partitions` is the result of [`pinned_partitions`].
+async fn open(
+    context: &StatementContext,
+    statement: &Arc<Statement>,
+    partitions: &BTreeSet<CollectionId>,
+    ask: Ask,
+) -> Result<Vec<ReplyReader>> {
+    match ask {
+        Ask::Query(query) => {
+            let statement = of_scan(statement, partitions, query.collection);
+            read::ask_ranked(context, &statement, &(*query).into()).await
+        }
+        Ask::Count(tables) => {
+            // If a table cannot be read, its scan reports that.
+            let count = async |id| analyze::count(&context.worker, id).await.ok();
+            futures::future::join_all(tables.iter().map(|own| own.recount(&count))).await;
+            Ok(Vec::new())
+        }
+        Ask::Get(get) => {
+            let statement = of_scan(statement, partitions, get.collection);
+            Ok(read::ask_keys(context, &statement, get).await)
+        }
+    }
+}
+
 /// Starts executing a relational plan, and returns once its first rows are ready. A query with `FROM` tries the small
 /// executor first.
 pub fn relational(
@@ -366,24 +391,7 @@ pub fn relational(
             // The snapshot stays readable while scans can be opened or read.
             let _guard = guard;
             while let Some((ask, answer)) = waiting.next().await {
-                let opened = match ask {
-                    Ask::Query(query) => {
-                        let statement = of_scan(&statement, &partitions, query.collection);
-                        read::ask_ranked(&statement_context, &statement, &(*query).into()).await
-                    }
-                    Ask::Count(tables) => {
-                        // If a table cannot be read, its scan reports that.
-                        let count =
-                            async |id| analyze::count(&statement_context.worker, id).await.ok();
-                        futures::future::join_all(tables.iter().map(|own| own.recount(&count)))
-                            .await;
-                        Ok(Vec::new())
-                    }
-                    Ask::Get(get) => {
-                        let statement = of_scan(&statement, &partitions, get.collection);
-                        Ok(read::ask_keys(&statement_context, &statement, get).await)
-                    }
-                };
+                let opened = open(&statement_context, &statement, &partitions, ask).await;
                 // A query that ended meanwhile does not want it any more.
                 let _ = answer.send(opened);
             }

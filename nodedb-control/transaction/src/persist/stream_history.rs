@@ -38,7 +38,7 @@ pub(super) async fn load(worker: &Worker, scope: &Scope, catalogs: &mut [Snapsho
         let (before, types) = read_table(table)?;
         history.push(Entry {
             number: id as u32,
-            effect: Effect::parse(&name[..]).ok_or_else(corrupt)?,
+            effect: Effect::parse(name).ok_or_else(corrupt)?,
             leaf_changes: Arc::new(read_leaf_changes(table.last().ok_or_else(corrupt)?)?),
             commit_ts: CommitTs(system::integer(commit_ts)? as u64),
             before,

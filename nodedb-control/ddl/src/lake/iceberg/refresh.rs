@@ -27,8 +27,8 @@ use super::state::{self, Current, Retained};
 use crate::change::DdlContext;
 use crate::lake::export::{self, Moment};
 use crate::lake::ledger::{self, Purpose};
-use crate::lake::tablespace;
 use crate::locks;
+use crate::object::tablespace;
 use crate::stop::Stop;
 
 /// The pause after the first attempt that a schema change has disturbed, in nanoseconds. It doubles with each attempt.

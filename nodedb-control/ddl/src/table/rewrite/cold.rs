@@ -25,8 +25,9 @@ use super::{Rows, Values, same};
 use crate::attempt::Definition;
 use crate::change::{self, DdlContext, Outcome, Target};
 use crate::index::{collated, placeholder};
+use crate::lake::export;
 use crate::lake::ledger::{self, Purpose};
-use crate::lake::{export, tablespace};
+use crate::object::tablespace;
 use crate::stop::Stop;
 use crate::stream_history;
 

@@ -14,9 +14,9 @@ use nodedb_types::file_set::{DEFAULT_TABLESPACE, Tablespace};
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::Ident;
 
-use super::ledger;
 use crate::attempt::Definition;
 use crate::change::{DdlContext, Outcome, duplicate};
+use crate::lake::ledger;
 use crate::object::{self, owned};
 use crate::stop::Stop;
 
