@@ -40,7 +40,10 @@ const PROGRAMS: [(&str, &[&str]); 5] = [
     ("openssl", &["version"]),
     (
         "python",
-        &["-c", "import asyncpg, psycopg, sqlalchemy, websockets"],
+        &[
+            "-c",
+            "import asyncpg, psycopg, pyiceberg, sqlalchemy, websockets",
+        ],
     ),
     ("node", &["-e", "require('pg'); require('eventsource')"]),
 ];
