@@ -8,7 +8,7 @@ import sys
 import time
 import traceback
 
-from . import catalog, damage, engines, growth, refreshes, restores, sql_files, types, waits
+from . import catalog, damage, engines, growth, moves, refreshes, restores, sql_files, types, waits
 from .trial import Lake, LazyStore
 
 # Each trial, and how often it runs in the short and in the long form. A trial gets a `Lake`, and may return a note.
@@ -18,6 +18,10 @@ TRIALS = [
     (types.trino_types, 0, 0),
     (types.large_values, 0, 1),
     (sql_files.sql_files, 1, 1),
+    (moves.beside_writers, 1, 1),
+    (moves.beside_snapshots, 1, 1),
+    (moves.beside_drop, 1, 1),
+    (moves.hidden_bounds, 1, 1),
     (damage.damage, 1, 1),
     (waits.latency, 0, 1),
     (waits.starvation, 1, 1),

@@ -89,7 +89,8 @@ impl Physical {
 
         let reading = Reading::new(scan, cold, &columns).map_err(wrap)?;
         // Bounds also cover hidden rows. A limit on the fetched bytes would show which of them a condition excludes (S1).
-        let hides_rows = scan.allowed.is_some() || scan.is_fenced || scan.hints.is_oblivious;
+        let hides_rows =
+            scan.allowed.is_some() || scan.is_fenced || scan.hints.is_oblivious || self.has_barrier;
         let (terms, filters) = if hides_rows && self.context.account.cold_bytes_max().is_some() {
             (scan.allowed.as_slice(), &[][..])
         } else {
