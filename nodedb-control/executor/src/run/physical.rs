@@ -129,7 +129,7 @@ pub(super) struct Physical {
     is_limited: bool,
     /// The query calls routines in several places, and the order of the calls matters.
     is_ordered: bool,
-    /// The query has a security barrier, below which a scan may meet rows that the role must not know of.
+    /// The query has a limit on its cold bytes and a security barrier, below which a scan may meet hidden rows.
     has_barrier: bool,
     cold_scans: read_ahead::ReadAhead,
 }
@@ -148,9 +148,10 @@ impl Physical {
             parts: graph.parts.iter().map(|_| None).collect(),
             working: Vec::new(),
             is_limited: false,
-            has_barrier: (graph.parts.iter().map(|part| &part.rel))
-                .chain([&graph.root])
-                .any(|rel| rel.any_operator(&Rel::is_barrier)),
+            has_barrier: context.account.cold_bytes_max().is_some()
+                && (graph.parts.iter().map(|part| &part.rel))
+                    .chain([&graph.root])
+                    .any(|rel| rel.any_operator(&Rel::is_barrier)),
             cold_scans: Default::default(),
             is_ordered: is_ordered(&graph.root)
                 || (context.routines.as_ref()).is_some_and(|port| port.is_row_by_row()),
