@@ -387,6 +387,7 @@ fn hold_log(cores: &[CoreEnds], shared: &Shared) -> LogHold {
     LogHold {
         logged: cores[0].logged.clone(),
         needed_from,
+        consumed: shared.watermarks.retained().consumed().clone(),
     }
 }
 

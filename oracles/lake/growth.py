@@ -9,8 +9,7 @@ import threading
 from buckets.trial import refusal, wait
 
 MEMORY_MB = 512
-# A consumer retains up to 1 GiB of the log.
-PEAK_BYTES_MAX = 1400 << 20
+PEAK_BYTES_MAX = 400 << 20
 # The defaults of these two depend on the size of the machine.
 SMALL_DISK = ["--checkpoint-log", "16MB", "--disk-reserve", "16MB"]
 SENSORS = 20
@@ -116,7 +115,7 @@ def growth(lake):
 
 
 def aggregate(lake):
-    """The same with a continuous aggregate, which equals its query. The log that it retains makes the peak larger."""
+    """The same with a continuous aggregate, which equals its query."""
     return grow(lake, has_aggregate=True)
 
 

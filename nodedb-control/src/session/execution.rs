@@ -31,6 +31,9 @@ use super::budget::StatementSlot;
 use super::routine::calling::Suspension;
 use super::statistics::Measurement;
 
+/// With more columns than this, even a batch of numbers takes too long to be encoded without a pause.
+const WIDE_COLUMNS: usize = 32;
+
 /// The command tag that reports a completed statement to the client, such as `SELECT 5`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tag {
@@ -298,10 +301,8 @@ impl Execution {
         slot: Option<&StatementSlot>,
     ) {
         let columns = self.columns.as_deref().unwrap_or_default();
-        if !columns
-            .iter()
-            .any(|own| encoded::may_be_slow(own.data_type))
-        {
+        let is_wide = columns.len() > WIDE_COLUMNS && matches!(self.rows, Rows::Stream(_));
+        if !is_wide && !(columns.iter()).any(|own| encoded::may_be_slow(own.data_type)) {
             return;
         }
         let is_paced = slot.is_some_and(StatementSlot::limits_cpu);
@@ -540,10 +541,13 @@ impl Execution {
                 paced.and_then(|()| deadline.check()).map(|()| Some(rest))
             }
             (Some(rest), None) => Ok(Some(rest)),
-            (None, Some(deadline)) => deadline
-                .guard(rows.next())
-                .await
-                .and_then(Option::transpose),
+            (None, Some(deadline)) => match deadline.guard(rows.next()).await {
+                // A query that computes faster than its rows are sent never makes the guard wait.
+                Ok(Some(Ok(batch))) if self.measured.rows > 0 => {
+                    deadline.check().map(|()| Some(batch))
+                }
+                next => next.and_then(Option::transpose),
+            },
             (None, None) => rows.next().await.transpose(),
         };
         let next = next.and_then(|batch| batch.map(|own| self.checked(own)).transpose());

@@ -3,7 +3,7 @@
 //! Recovery does not need this log. Three kinds of readers have a claim on it:
 //!
 //! * **Change streams** keep the newest bytes, up to the largest retention of any stream.
-//! * **Consumers** that are behind add their lag to that, up to a limit.
+//! * **Consumers** that are behind add their lag to that, up to a limit. Without streams, they give up what they have read.
 //! * **The next backup or the archive** keeps what it has not copied, up to a limit. One that is running holds all.
 //!
 //! [`RetainedLog`] turns the claims into the first position that a chain keeps. Bytes count as the disk has allocated them.
@@ -26,6 +26,9 @@ use nodedb_types::limits::{CONSUMER_LOG_BYTES_MAX, RETAINED_CHAINS_MAX};
 use super::{ChainId, Position, WalError, list_segments, parse_segment_name, segment_name};
 use crate::inventory;
 use crate::io::IoHandle;
+
+/// The bytes that stay of the consumed log. A reader must see from the segments before its position that nothing is missing.
+const CONSUMED_BYTES_KEPT: u64 = 16 << 20;
 
 /// A position in each of some chains.
 pub type Ends = BTreeMap<ChainId, Position>;
@@ -146,6 +149,8 @@ pub struct RetainedLog {
     has_new_backup: AtomicBool,
     /// See [`RetainedLog::consumers_from`].
     consumers_from: Arc<AtomicU64>,
+    /// See [`RetainedLog::consumed`].
+    consumed: Arc<AtomicU64>,
     /// Backups and snapshots under way that need all there is of the log.
     pub(super) holds: AtomicU32,
     is_older_gone: AtomicBool,
@@ -166,6 +171,7 @@ impl RetainedLog {
             backed_up: (0..cores).map(|_| AtomicU64::new(0)).collect(),
             has_new_backup: AtomicBool::new(false),
             consumers_from: Arc::new(AtomicU64::new(u64::MAX)),
+            consumed: Arc::default(),
             holds: AtomicU32::new(0),
             is_older_gone: AtomicBool::new(false),
             switches: AtomicU32::new(0),
@@ -189,14 +195,26 @@ impl RetainedLog {
         &self.consumers_from
     }
 
-    /// Adds the lag of the consumers to the `retention` of the streams. All cores have logged `logged` bytes since the start.
+    /// The position before which no stream or consumer will ever read, as far as the control plane knows one. It counts like
+    /// [`RetainedLog::consumers_from`], but 0 says nothing.
+    pub fn consumed(&self) -> &Arc<AtomicU64> {
+        &self.consumed
+    }
+
+    /// Adds the lag of the consumers to the `retention` of the streams, and leaves out what is consumed. All cores have
+    /// logged `logged` bytes since the start.
     pub fn with_consumers(&self, retention: u64, logged: u64, free_bytes: u64) -> u64 {
         let behind = match self.consumers_from.load(Ordering::Relaxed) {
             from if from == u64::MAX || retention == 0 => 0,
             0 => u64::MAX,
             from => logged.saturating_sub(from),
         };
-        retention.saturating_add(behind.min(CONSUMER_LOG_BYTES_MAX).min(free_bytes / 4))
+        let unread = match self.consumed.load(Ordering::Relaxed) {
+            0 => u64::MAX,
+            consumed => logged.saturating_sub(consumed) + CONSUMED_BYTES_KEPT,
+        };
+        let behind = behind.min(CONSUMER_LOG_BYTES_MAX).min(free_bytes / 4);
+        retention.saturating_add(behind).min(unread)
     }
 
     /// Records that a backup has copied the chains of this start up to `ends`, and all earlier ones.

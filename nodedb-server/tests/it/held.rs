@@ -241,6 +241,23 @@ fn a_table_has_a_limited_number_of_costly_indexes() {
 }
 
 #[test]
+fn the_timeout_stops_rows_that_are_computed_faster_than_they_are_sent() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    block_on(async {
+        let client = connect(&node).await;
+        let set = client.batch_execute("SET statement_timeout = 50").await;
+        set.expect("a setting");
+        for (columns, rows) in [(30, 1_000_000), (1600, 100_000)] {
+            let list = vec![format!("generate_series(1, {rows})"); columns].join(", ");
+            let sent = client.batch_execute(&format!("SELECT {list}")).await;
+            assert_eq!(code(sent), "57014", "{columns} columns");
+        }
+    });
+    node.stop().expect("stops");
+}
+
+#[test]
 fn the_timeout_stops_the_encoding_of_a_row() {
     let folder = Folder::new();
     let node = open(&folder, 1);

@@ -137,6 +137,7 @@ impl Series {
     pub(super) fn values(mut self, values_max: usize) -> Result<Vec<Value>> {
         let mut all = Vec::new();
         while self.has_next()? {
+            nodedb_types::budget::tick();
             if all.len() == values_max {
                 return Err(Failure::new(
                     SqlState::ProgramLimitExceeded,

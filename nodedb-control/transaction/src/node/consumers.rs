@@ -14,7 +14,7 @@ use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::{CONSUMER_LOG_BYTES_MAX, CONSUMER_SAVE_BYTES};
 use nodedb_types::wall_time::WallTimes;
-use nodedb_types::{CollectionId, CommitTs, DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{CollectionId, CommitTs, DataType, Failure, Result, SqlState, TxnId, Value};
 use tokio::sync::watch;
 
 use super::model::LocalModels;
@@ -185,6 +185,87 @@ pub struct LogHold {
     /// The oldest WAL position that a consumer still needs, in bytes written since startup. It is 0 if a consumer needs
     /// WAL from before startup, and `u64::MAX` if no WAL is needed.
     pub needed_from: Arc<AtomicU64>,
+    /// The WAL position before which no stream or consumer will ever read, in bytes written since startup. It is 0 until
+    /// [`ConsumedLog`] has found one.
+    pub consumed: Arc<AtomicU64>,
+}
+
+/// Finds the WAL that all consumers have read, so that a node without change streams need not retain it.
+///
+/// The consumers' positions alone do not tell that. An open transaction may have logged a bulk load long before its
+/// commit, or may be creating a consumer or a stream that begins in the past. So a WAL position is consumed once the
+/// transactions that were open at it have ended, and all consumers have then passed that moment. Only the node that writes
+/// knows these transactions, so a follower releases nothing early.
+#[derive(Default)]
+pub struct ConsumedLog(Option<Candidate>);
+
+struct Candidate {
+    /// The WAL position, in bytes written since startup.
+    logged: u64,
+    /// The transactions that were open at that position, and still are.
+    open: BTreeSet<TxnId>,
+    /// A moment after all of them have ended.
+    ended_at: Option<CommitTs>,
+}
+
+impl ConsumedLog {
+    /// Tells the cores of newly consumed WAL. Call it at intervals.
+    pub fn release(&mut self, node: &super::Node) {
+        let consumers = &node.sessions.consumers;
+        let Some(log) = consumers.log.get() else {
+            return;
+        };
+        // In this order: a transaction locks before it logs, and publishes its catalog before it unlocks.
+        let (logged, open) = (consumers.logged_bytes(), node.relations.holders());
+        let catalogs = node.catalogs.snapshots();
+        let mut streams = catalogs.iter().flat_map(|catalog| catalog.all_streams());
+        if streams.next().is_some() {
+            self.0 = None;
+            return;
+        }
+        // A stopped consumer counts too, because it may be repaired.
+        let readers = catalogs.iter().flat_map(|catalog| log_readers(catalog));
+        let slowest = readers.map(|id| consumers.of(id).progress().saved).min();
+        if let Some(consumed) = self.advance(logged, open, node.clock.now(), slowest) {
+            log.consumed.store(consumed, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns a position that has become consumed. `slowest` is the oldest saved position of any consumer.
+    fn advance(
+        &mut self,
+        logged: u64,
+        open: BTreeSet<TxnId>,
+        now: CommitTs,
+        slowest: Option<CommitTs>,
+    ) -> Option<u64> {
+        let mut consumed = None;
+        if let Some(candidate) = &mut self.0 {
+            candidate.open.retain(|txn| open.contains(txn));
+            if !candidate.open.is_empty() {
+                return None;
+            }
+            let ended_at = *candidate.ended_at.get_or_insert(now);
+            if slowest.is_some_and(|saved| saved <= ended_at) {
+                return None;
+            }
+            consumed = Some(candidate.logged);
+        }
+        self.0 = Some(Candidate {
+            logged,
+            open,
+            ended_at: None,
+        });
+        consumed
+    }
+}
+
+/// Returns the ids of the consumers of a database that read the WAL.
+fn log_readers(catalog: &Snapshot) -> Vec<CollectionId> {
+    let all = consumer::all(catalog).into_iter();
+    all.filter(|known| known.kind.has_task() && !consumer::feeds(catalog, known.id).is_empty())
+        .map(|known| known.id)
+        .collect()
 }
 
 /// Samples that map commit timestamps to WAL positions, oldest first. A position is the number of WAL bytes written since
@@ -216,20 +297,9 @@ impl LogSamples {
         if samples.len() as u64 > CONSUMER_LOG_BYTES_MAX / CONSUMER_SAVE_BYTES + 1 {
             samples.pop_front();
         }
-        let with_feeds = |catalog: Arc<Snapshot>| {
-            let mut own = consumer::all(&catalog);
-            own.retain(|known| {
-                known.kind.has_task() && !consumer::feeds(&catalog, known.id).is_empty()
-            });
-            own
-        };
-        let all: Vec<_> = node
-            .catalogs
-            .snapshots()
-            .into_iter()
-            .flat_map(with_feeds)
-            .collect();
-        let oldest = all.iter().filter_map(|known| saved(known.id)).min();
+        let catalogs = node.catalogs.snapshots();
+        let readers = catalogs.iter().flat_map(|catalog| log_readers(catalog));
+        let oldest = readers.filter_map(saved).min();
         let from = oldest.map_or(u64::MAX, |oldest| {
             let sample = samples.iter().rfind(|(moment, _)| *moment < oldest);
             sample.map_or(0, |(_, bytes)| (*bytes).max(1))
@@ -385,5 +455,24 @@ impl VirtualTable for ConsumerTable {
             builder.end_row();
         }
         builder.finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_consumed_after_the_commits_of_the_transactions_that_were_open() {
+        let mut log = ConsumedLog::default();
+        let mut step = |logged, open: &[u64], now, slowest| {
+            let open = open.iter().copied().map(TxnId).collect();
+            log.advance(logged, open, CommitTs(now), Some(CommitTs(slowest)))
+        };
+        assert_eq!(step(100, &[1], 10, 10), None);
+        assert_eq!(step(200, &[1, 2], 20, 20), None, "a load is open");
+        assert_eq!(step(300, &[2], 30, 29), None, "its commit may be unread");
+        assert_eq!(step(400, &[2], 40, 31), Some(100));
+        assert_eq!(step(500, &[2], 50, 50), None);
     }
 }

@@ -11,7 +11,7 @@ use futures::future::{LocalBoxFuture, select};
 use nodedb_transaction::background::{BackgroundJob, JobContext};
 use nodedb_transaction::catalog::{Published, consumer};
 use nodedb_transaction::node::Node;
-use nodedb_transaction::node::consumers::{LogSamples, State, Status};
+use nodedb_transaction::node::consumers::{ConsumedLog, LogSamples, State, Status};
 use nodedb_transaction::shutdown::Stage;
 use nodedb_types::Result;
 
@@ -21,6 +21,7 @@ pub struct Consumers {
     /// Counts the task that watches the catalog.
     watcher: Arc<Status>,
     samples: LogSamples,
+    consumed: ConsumedLog,
 }
 
 /// Counts a task for as long as it lives, also when it panics.
@@ -75,6 +76,7 @@ impl BackgroundJob for Consumers {
                 (progress.state != State::Stopped).then_some(progress.saved)
             };
             self.samples.hold_log(node, || node.clock.now(), saved);
+            self.consumed.release(node);
             for catalog in node.catalogs.all() {
                 count_letters(node, &catalog);
             }
@@ -151,6 +153,7 @@ impl Consumers {
             tasks,
             watcher: Arc::default(),
             samples: LogSamples::default(),
+            consumed: ConsumedLog::default(),
         }
     }
 }

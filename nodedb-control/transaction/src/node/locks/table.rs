@@ -1,6 +1,6 @@
 //! The state of table locks: who holds each one, and who waits.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::channel::oneshot;
@@ -156,6 +156,13 @@ impl TableLocks {
             .by_id
             .get(&collection)
             .is_some_and(|lock| lock.taken.is_some())
+    }
+
+    /// Returns the transactions that hold or await a table lock. They include all that have written rows or changed a table.
+    pub(crate) fn holders(&self) -> BTreeSet<TxnId> {
+        let all = self.lock();
+        let each = all.by_id.values().flat_map(|lock| lock.sessions.keys());
+        each.copied().collect()
     }
 
     /// Returns the session of a transaction that holds or awaits a table lock. Any transaction with row locks holds one.
