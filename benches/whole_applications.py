@@ -11,6 +11,7 @@ import argparse
 import os
 import pathlib
 import subprocess
+import tempfile
 
 from harness import Postgres, Server, tree_cpu_seconds
 
@@ -29,11 +30,11 @@ def cpu_seconds_of(name, server, address, user, environment):
     command = ["bash", SCRIPTS / f"{name}.sh", *map(str, address), user, user]
     cache = {"APPS_CACHE": str(pathlib.Path.home() / ".cache/nodedb-applications")}
     before = tree_cpu_seconds(server.pid)
-    done = subprocess.run(
-        command, env=cache | os.environ | environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
-    )
-    if done.returncode:
-        raise SystemExit(f"{name} has failed on {server.name}:\n{done.stdout[-4000:].decode(errors='replace')}")
+    # A pipe would stay open as long as any client that the script has left running.
+    with tempfile.TemporaryFile() as output:
+        if subprocess.run(command, env=cache | os.environ | environment, stdout=output, stderr=output).returncode:
+            output.seek(0)
+            raise SystemExit(f"{name} has failed on {server.name}:\n{output.read()[-4000:].decode(errors='replace')}")
     return tree_cpu_seconds(server.pid) - before
 
 
