@@ -220,6 +220,12 @@ struct Import {
     /// The server; by default the running one, or else an embedded node in ./ndb-data
     #[arg(long, env = URL_VARIABLE, hide_env_values = true)]
     url: Option<String>,
+    /// Keep the copy of a PostgreSQL database current: creates a publication there, and a subscription on the server
+    #[arg(long, conflicts_with = "finish")]
+    follow: bool,
+    /// End --follow once the writes to the source have stopped: waits, compares the rows, sets the sequences, drops the slot
+    #[arg(long)]
+    finish: bool,
     #[command(flatten)]
     mapping: load::mapping::MappingOptions,
     #[command(flatten)]
@@ -444,6 +450,11 @@ async fn statements(client: Client, statements: Statements) -> Result<Exit> {
 }
 
 async fn import_file(import: Import) -> Result<Exit> {
+    let followed = import.file.to_str().filter(|text| transfer::is_url(text));
+    let followed = followed.filter(|_| import.follow || import.finish);
+    if followed.is_none() && (import.follow || import.finish) {
+        wrong_import("--follow and --finish need a source such as postgres://user@host/name")
+    }
     let into = match (&import.into, transfer::is_database(&import.file)) {
         (Some(into), false) => into.clone(),
         (None, true) if !load::mapping::Mapping::new(&import.mapping)?.is_default() => {
@@ -452,7 +463,12 @@ async fn import_file(import: Import) -> Result<Exit> {
             )
         }
         (None, true) => {
-            return transfer::run(&import.file, import.url.as_deref(), Path::new(DATA_DIR)).await;
+            let url = import.url.as_deref();
+            return match followed {
+                Some(source) if import.finish => transfer::follow::finish(source, url).await,
+                Some(source) => transfer::follow::start(source, url).await,
+                None => transfer::run(&import.file, url, Path::new(DATA_DIR)).await,
+            };
         }
         (Some(_), true) => wrong_import("--into cannot be used when importing a whole database"),
         (None, false) if import.file == Path::new("-") => {

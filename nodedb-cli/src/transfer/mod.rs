@@ -10,8 +10,11 @@
 //!
 //! A statement that fails is tried again after the others, which settles dependencies. What fails in the end is
 //! reported, and does not stop the rest.
+//!
+//! With [`follow`], a subscription copies the rows instead, and keeps them current.
 
 mod digest;
+pub mod follow;
 mod postgres;
 mod sqlite;
 mod target;
@@ -19,7 +22,7 @@ mod target;
 use std::io::Write;
 use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use crate::embedded::Listening;
 use crate::exit::Exit;
@@ -36,6 +39,9 @@ struct Step {
     sql: String,
     /// A lesser form of it, and what that lacks.
     otherwise: Option<(String, &'static str)>,
+    /// Whether it could refuse the source's rows, or write them twice: a constraint that is not valid, or a trigger that
+    /// fires on a replica.
+    hinders_subscription: bool,
 }
 
 impl Step {
@@ -44,6 +50,7 @@ impl Step {
             what: what.into(),
             sql: sql.into(),
             otherwise: None,
+            hinders_subscription: false,
         }
     }
 }
@@ -86,6 +93,22 @@ struct Report {
     missing: Vec<String>,
 }
 
+impl Report {
+    /// Prints the lists that are not empty, and returns the exit status of the import.
+    fn print(&self) -> Result<Exit> {
+        for (heading, lines) in [("Notes", &self.notes), ("Not taken over", &self.missing)] {
+            if !lines.is_empty() {
+                writeln!(std::io::stdout(), "{heading}:\n  {}", lines.join("\n  "))?;
+            }
+        }
+        Ok(if self.missing.is_empty() {
+            Exit::Good
+        } else {
+            Exit::StatementFailed
+        })
+    }
+}
+
 /// A database that is read at one snapshot. Tables and columns are named by their positions in its plan.
 trait Source {
     /// Whether its statements name every object with its schema. If not, they need `public` in the search path.
@@ -107,7 +130,7 @@ trait Sink {
     async fn add(&mut self, piece: &[u8]) -> Result<()>;
 }
 
-fn is_url(source: &str) -> bool {
+pub fn is_url(source: &str) -> bool {
     source.starts_with("postgres://") || source.starts_with("postgresql://")
 }
 
@@ -150,14 +173,7 @@ async fn copy<S: Source>(mut source: S, target: &Target) -> Result<Exit> {
         let steps = before.iter().chain(&after).map(|step| &step.sql);
         target.use_public(steps.chain(generated)).await?;
     }
-    for table in &tables {
-        if target.has(&table.name).await? {
-            bail!(
-                "the table {} exists already; nothing was imported\n  Import into a new database, or drop the table.",
-                table.name
-            );
-        }
-    }
+    target.check_absent(&tables).await?;
     let mut out = std::io::stdout();
     let mut left: Vec<Step> = target
         .run_all(before)
@@ -213,19 +229,7 @@ async fn copy<S: Source>(mut source: S, target: &Target) -> Result<Exit> {
         "{complete} of {} tables are complete, with {all_rows} rows in all",
         tables.len()
     )?;
-    for (heading, lines) in [
-        ("Notes", &report.notes),
-        ("Not taken over", &report.missing),
-    ] {
-        if !lines.is_empty() {
-            writeln!(out, "{heading}:\n  {}", lines.join("\n  "))?;
-        }
-    }
-    Ok(if report.missing.is_empty() {
-        Exit::Good
-    } else {
-        Exit::StatementFailed
-    })
+    report.print()
 }
 
 async fn has_same_rows(

@@ -18,14 +18,14 @@ use super::{Column, Plan, Sink, Source, Step, Table};
 use crate::dump::{Row, ask, told};
 use crate::login;
 
-const PORT: u16 = 5432;
+pub(super) const PORT: u16 = 5432;
 /// The message that asks for TLS: its length and its code.
 const TLS_REQUEST: [u32; 2] = [8, 80_877_103];
 
 /// With an empty search path, all names of users come with their schemas. A server that can refuse views does, because
 /// one may take the name of a sequence.
 const SETTINGS: &str = "SET search_path = ''; SET DateStyle = 'ISO, MDY'; SET IntervalStyle = postgres; \
-    SET standard_conforming_strings = on; SET extra_float_digits = 3; \
+    SET standard_conforming_strings = on; SET extra_float_digits = 3; SET TimeZone = 'UTC'; SET bytea_output = hex; \
     SET row_security = off; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0; \
     SELECT set_config(name, 'view', false) FROM pg_settings WHERE name = 'restrict_nonsystem_relation_kind'";
 
@@ -35,7 +35,15 @@ pub(super) struct Postgres {
 }
 
 impl Postgres {
+    /// Connects, and begins the transaction in which catalog and rows are read.
     pub async fn connect(url: &str) -> Result<Postgres> {
+        let source = Postgres::open(url).await?;
+        source.begin().await?;
+        Ok(source)
+    }
+
+    /// Connects without a transaction.
+    pub async fn open(url: &str) -> Result<Postgres> {
         let (config, server) = configured(url)?;
         let connected = match config.get_ssl_mode() {
             SslMode::Require => with_tls(config).await,
@@ -50,14 +58,22 @@ impl Postgres {
         };
         let client = connected.with_context(|| format!("no connection to {server}"))?;
         ask(&client, SETTINGS).await?;
-        ask(&client, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await?;
-        ask(&client, "SAVEPOINT reading").await?;
         let tables = Vec::new();
         Ok(Postgres { client, tables })
     }
 
+    pub async fn begin(&self) -> Result<()> {
+        self.ask("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+            .await?;
+        self.ask("SAVEPOINT reading").await.map(drop)
+    }
+
+    pub async fn ask(&self, sql: &str) -> Result<Vec<Row>> {
+        ask(&self.client, sql).await
+    }
+
     /// The rows of the queries of one section of `postgres.sql`.
-    async fn section(&self, name: &str) -> Result<Vec<Row>> {
+    pub async fn section(&self, name: &str) -> Result<Vec<Row>> {
         let mut sections = include_str!("postgres.sql").split("\n-- # ").skip(1);
         let shared = sections.next().and_then(|text| text.strip_prefix("shared"));
         let own = sections.find_map(|text| text.strip_prefix(name));
@@ -78,9 +94,30 @@ impl Postgres {
                     "which was replaced by one that allows no rows",
                 )
             }),
+            hinders_subscription: row.text(3) == "t",
             ..Step::new(row.text(0), row.text(1))
         };
         Ok(rows.iter().map(step).collect())
+    }
+
+    /// The steps that set each sequence to its present position. Those that cannot be read are added to `missing`.
+    pub async fn positions(&self, missing: &mut Vec<String>) -> Result<Vec<Step>> {
+        let mut steps = Vec::new();
+        for sequence in self.section("sequences").await? {
+            let (name, literal) = (sequence.text(0), sequence.text(1));
+            let query = format!("SELECT last_value, is_called FROM {name}");
+            let what = format!("the position of sequence {name}");
+            match self.go_on(self.ask(&query).await).await.as_deref() {
+                Ok([at]) => {
+                    let (value, is_called) = (at.text(0), at.text(1));
+                    let sql =
+                        format!("SELECT pg_catalog.setval({literal}, {value}, '{is_called}')");
+                    steps.push(Step::new(what, sql));
+                }
+                _ => missing.push(format!("{what}: it cannot be read")),
+            }
+        }
+        Ok(steps)
     }
 
     /// A table that cannot be read does not end the transaction.
@@ -93,7 +130,7 @@ impl Postgres {
 }
 
 /// Parses a URL into connection settings, and adds the user's stored password. Also returns the server's `host:port`.
-fn configured(url: &str) -> Result<(Config, String)> {
+pub(super) fn configured(url: &str) -> Result<(Config, String)> {
     let mut config: Config = url.parse().context("invalid server address")?;
     let host = match config.get_hosts().first() {
         Some(Host::Tcp(host)) => host.clone(),
@@ -187,29 +224,8 @@ impl Source for Postgres {
             );
         }
         // A sequence has no snapshot, but it has passed every value that the snapshot shows.
-        for sequence in self.section("sequences").await? {
-            let (name, literal) = (sequence.text(0), sequence.text(1));
-            let read = ask(
-                &self.client,
-                &format!("SELECT last_value, is_called FROM {name}"),
-            )
-            .await;
-            let what = format!("the position of sequence {name}");
-            match self.go_on(read).await.as_deref() {
-                Ok([at]) => {
-                    let sql = format!(
-                        "SELECT pg_catalog.setval({literal}, {}, '{}')",
-                        at.text(0),
-                        at.text(1)
-                    );
-                    plan.after.push(Step::new(what, sql));
-                }
-                _ => plan
-                    .report
-                    .missing
-                    .push(format!("{what}: it cannot be read")),
-            }
-        }
+        plan.after
+            .extend(self.positions(&mut plan.report.missing).await?);
         Ok(plan)
     }
 

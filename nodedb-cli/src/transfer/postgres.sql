@@ -1,5 +1,6 @@
 -- The queries that describe a PostgreSQL database. A line that begins with "-- # " names a section.
 -- Each query is run with the section "shared" in front. Those of "before" and "after" give an object and a statement.
+-- Two more fields may follow: a lesser form of the statement, and whether it must wait until a subscription has ended.
 
 -- # shared
 WITH schemas AS (
@@ -80,7 +81,7 @@ SELECT format('%s as a partition of %s', r.name, p.name),
 FROM pg_inherits JOIN relations r ON r.oid = inhrelid JOIN relations p ON p.oid = inhparent
 WHERE p.relkind = 'p' ORDER BY r.oid;
 SELECT format('constraint %I of domain %s', conname, t.name),
-    format('ALTER DOMAIN %s ADD CONSTRAINT %I %s', t.name, conname, pg_get_constraintdef(c.oid))
+    format('ALTER DOMAIN %s ADD CONSTRAINT %I %s', t.name, conname, pg_get_constraintdef(c.oid)), NULL, true
 FROM pg_constraint c JOIN types t ON t.oid = contypid WHERE contype = 'c' AND NOT convalidated ORDER BY c.oid;
 SELECT 'view ' || name, concat('CREATE ', CASE relkind WHEN 'm' THEN 'MATERIALIZED ' END, 'VIEW ', name,
     CASE relkind WHEN 'v' THEN ' WITH (' || array_to_string(reloptions, ', ') || ')' END, ' AS ',
@@ -93,7 +94,7 @@ WHERE indisvalid AND NOT r.relispartition
     AND r.oid NOT IN (SELECT conindid FROM pg_constraint WHERE contype IN ('p', 'u', 'x'))
 ORDER BY r.oid;
 SELECT format('constraint %I of %s', conname, name),
-    format('ALTER TABLE %s ADD CONSTRAINT %I %s', name, conname, pg_get_constraintdef(c.oid))
+    format('ALTER TABLE %s ADD CONSTRAINT %I %s', name, conname, pg_get_constraintdef(c.oid)), NULL, NOT convalidated
 FROM pg_constraint c JOIN relations r ON r.oid = conrelid
 WHERE relkind IN ('r', 'p') AND contype IN ('c', 'u', 'x', 'f') AND conparentid = 0 AND (conislocal OR NOT relispartition)
 ORDER BY contype = 'f', c.oid;
@@ -103,7 +104,8 @@ WHERE NOT tgisinternal
     AND t.oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_trigger'::regclass AND deptype = 'P')
 ORDER BY t.oid;
 SELECT format('the state of trigger %I of %s', tgname, name), format('ALTER TABLE %s %s TRIGGER %I', name,
-    CASE tgenabled WHEN 'D' THEN 'DISABLE' WHEN 'R' THEN 'ENABLE REPLICA' ELSE 'ENABLE ALWAYS' END, tgname)
+    CASE tgenabled WHEN 'D' THEN 'DISABLE' WHEN 'R' THEN 'ENABLE REPLICA' ELSE 'ENABLE ALWAYS' END, tgname),
+    NULL, tgenabled <> 'D'
 FROM pg_trigger t JOIN relations r ON r.oid = tgrelid WHERE NOT tgisinternal AND tgenabled <> 'O' ORDER BY t.oid;
 SELECT format('policy %I of %I.%I', policyname, schemaname, tablename),
     concat(format('CREATE POLICY %I ON %I.%I AS %s FOR %s TO ', policyname, schemaname, tablename, permissive, cmd),
@@ -128,6 +130,46 @@ FROM routines WHERE prokind IN ('f', 'p') AND (',' || array_to_string(proacl, ',
 -- # sequences
 SELECT name, quote_literal(name) FROM sequences ORDER BY oid;
 
+-- # published
+SELECT name, greatest(reltuples, 0)::int8 FROM relations WHERE relkind = 'r' AND relpersistence = 'p' ORDER BY oid;
+
+-- # obstacles
+SELECT format('wal_level is %s: run ALTER SYSTEM SET wal_level = logical, and restart the source', setting)
+FROM pg_settings WHERE name = 'wal_level' AND setting <> 'logical';
+SELECT 'it is a standby, which cannot create a publication: follow its primary' WHERE pg_is_in_recovery();
+SELECT format('%s is %s, and %s are in use, but two more are needed: run ALTER SYSTEM SET %s = %s, and restart the source',
+    name, setting, used, name, used + 2)
+FROM pg_settings JOIN (
+    SELECT 'max_replication_slots' AS name, count(*) AS used FROM pg_replication_slots
+    UNION ALL SELECT 'max_wal_senders', count(*) FROM pg_stat_replication
+) u USING (name)
+WHERE setting::int < used + 2 ORDER BY name;
+SELECT format('the role may not read changes: run ALTER ROLE %I REPLICATION', rolname)
+FROM pg_roles WHERE rolname = current_user AND NOT rolsuper AND NOT rolreplication
+    AND NOT EXISTS (SELECT 1 FROM pg_roles WHERE rolname = 'rds_replication' AND pg_has_role(oid, 'USAGE'));
+SELECT format('the role may not create a publication: run GRANT CREATE ON DATABASE %I TO %I', current_database(), current_user)
+WHERE NOT has_database_privilege(current_database(), 'CREATE');
+SELECT format('the role may not use a schema: run GRANT USAGE ON SCHEMA %s TO %I', name, current_user)
+FROM schemas WHERE oid IN (SELECT relnamespace FROM relations WHERE relkind = 'r') AND NOT has_schema_privilege(oid, 'USAGE')
+ORDER BY oid;
+SELECT format('only its owner may publish a table such as %s: connect as the owner, or run GRANT %I TO %I',
+    min(name), pg_get_userbyid(relowner), current_user)
+FROM relations WHERE relkind = 'r' AND NOT pg_has_role(relowner, 'USAGE') GROUP BY relowner ORDER BY 1;
+SELECT format('the role may not read a table: run GRANT SELECT ON %s TO %I', name, current_user)
+FROM relations WHERE relkind = 'r' AND pg_has_role(relowner, 'USAGE') AND NOT has_table_privilege(oid, 'SELECT') ORDER BY oid;
+SELECT format('row policies hide rows of %s: run ALTER ROLE %I BYPASSRLS', min(name), current_user)
+FROM relations WHERE relrowsecurity AND relforcerowsecurity
+    AND NOT (SELECT rolsuper OR rolbypassrls FROM pg_roles WHERE rolname = current_user) HAVING count(*) > 0;
+SELECT format('%s has no replica identity, so publishing it would make its updates and deletes fail: run ALTER TABLE %s REPLICA IDENTITY FULL',
+    name, name)
+FROM relations WHERE relkind = 'r' AND relpersistence = 'p' AND relreplident <> 'f'
+    AND pg_get_replica_identity_index(oid::regclass) IS NULL ORDER BY oid;
+
+-- # writers
+SELECT DISTINCT name FROM pg_locks JOIN relations r ON r.oid = relation
+WHERE relkind = 'r' AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock')
+    AND database = (SELECT oid FROM pg_database WHERE datname = current_database());
+
 -- # notes
 SELECT 'roles, owners and privileges are not copied; the importing role owns everything'
 WHERE EXISTS (SELECT 1 FROM relations WHERE relacl IS NOT NULL) OR (SELECT count(DISTINCT relowner) FROM relations) > 1;
@@ -151,7 +193,7 @@ SELECT kind || ' ' || name FROM (
     UNION ALL SELECT 'text search configuration', cfgname::text, tableoid, oid, cfgnamespace FROM pg_ts_config
     UNION ALL SELECT 'text search dictionary', dictname::text, tableoid, oid, dictnamespace FROM pg_ts_dict
     UNION ALL SELECT 'event trigger', evtname::text, tableoid, oid, NULL FROM pg_event_trigger
-    UNION ALL SELECT 'publication', pubname::text, tableoid, oid, NULL FROM pg_publication
+    UNION ALL SELECT 'publication', pubname::text, tableoid, oid, NULL FROM pg_publication WHERE pubname !~ '^ndb_import_'
     UNION ALL SELECT 'cast to', format_type(casttarget, NULL), tableoid, oid, NULL FROM pg_cast
         WHERE oid >= 16384 AND castfunc IN (SELECT oid FROM routines)
 ) o

@@ -9,7 +9,7 @@ use tokio_postgres::Client;
 
 use super::digest::{Digest, Fractions};
 use super::{Column, Report, Sink, Step, Table};
-use crate::dump::{ask, literal, told};
+use crate::dump::{Row, ask, literal, told};
 
 /// Bytes of rows in one `COPY`, about: each is a statement that must fit the server's memory.
 const COPY_BYTES: usize = 8 << 20;
@@ -76,6 +76,28 @@ impl Target {
         )
         .await?;
         Ok(found.iter().any(|row| row.text(0) == "t"))
+    }
+
+    /// Fails if one of the tables exists.
+    pub async fn check_absent(&self, tables: &[Table]) -> Result<()> {
+        for Table { name, .. } in tables {
+            if self.has(name).await? {
+                bail!(
+                    "the table {name} exists already; nothing was imported\n  Import into a new database, or drop the table."
+                );
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn ask(&self, sql: &str) -> Result<Vec<Row>> {
+        ask(&self.0, sql).await
+    }
+
+    /// Runs a statement with a password in it. The error does not repeat the statement.
+    pub async fn run_secret(&self, sql: &str) -> Result<()> {
+        let done = self.0.batch_execute(sql).await;
+        done.map_err(|error| anyhow!(told(&error)))
     }
 
     pub async fn count(&self, table: &str) -> Result<u64> {
@@ -250,7 +272,7 @@ fn definition(table: &Table) -> String {
 }
 
 /// It is drawn only on a terminal.
-fn progress(total: u64, template: &str) -> Result<ProgressBar> {
+pub(super) fn progress(total: u64, template: &str) -> Result<ProgressBar> {
     let bar = ProgressBar::with_draw_target(Some(total), ProgressDrawTarget::stderr_with_hz(5));
     Ok(bar
         .with_style(ProgressStyle::with_template(template)?)
