@@ -1,6 +1,7 @@
 // Drives the console in Chromium against the demo. The imported scenarios share its server, and run first.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -365,6 +366,24 @@ scenario("events appear as they happen, and a dead letter is retried", async ({ 
   await page.getByText("Dead letters of").waitFor({ state: "detached" });
   await visit("server");
   await see("Longest");
+});
+
+scenario("a subscription shows why it has stopped, and can be disabled", async ({ page, visit, click, see }) => {
+  const origin = `postgres://nodedb@${node.pg}/origin?sslmode=disable`;
+  const table = "CREATE TABLE followed (id INT PRIMARY KEY)";
+  await node.sql("CREATE DATABASE origin", table, "SELECT pg_create_logical_replication_slot('audit', 'wal2json')");
+  execFileSync("psql", [origin, "-qc", `${table}; CREATE PUBLICATION p FOR TABLE followed`]);
+  await node.sql(`CREATE SUBSCRIPTION "From origin" CONNECTION '${origin}' PUBLICATION p WITH (slot_name = 'ours')`);
+  await visit("events?tab=Replication");
+  await see("streaming");
+  await see("inactive");
+  await node.sql("INSERT INTO followed VALUES (2)");
+  execFileSync("psql", [origin, "-qc", "INSERT INTO followed VALUES (2)"]);
+  await see("duplicate key");
+  await click("Disable");
+  await page.getByRole("button", { name: "Enable", exact: true }).waitFor();
+  await node.sql('DROP SUBSCRIPTION "From origin"', "DROP TABLE followed", "SELECT pg_drop_replication_slot('audit')");
+  await node.sql("DROP DATABASE origin WITH (FORCE)");
 });
 
 /** Shows a table on every page, and calls `check` on each. `text` is a value of its first row. */

@@ -56,9 +56,13 @@ export async function start() {
     { stdio: ["ignore", "pipe", "ignore"] },
   );
   process.on("exit", () => server.kill());
-  let url = "";
-  for await (const line of createInterface(server.stdout))
-    if ((url = /^ready .*http=(\S+)/.exec(line)?.[1]?.replace(/^/, "http://") ?? "")) break;
+  let [pg, url] = ["", ""];
+  for await (const line of createInterface(server.stdout)) {
+    const ready = /^ready .*pg=(\S+).* http=(\S+)/.exec(line);
+    if (!ready) continue;
+    [pg, url] = [ready[1]!, `http://${ready[2]}`];
+    break;
+  }
   const browser = await launch();
 
   /** Returns the rows of the last statement. */
@@ -119,7 +123,7 @@ export async function start() {
     await once(server, "exit");
     rmSync(data, { recursive: true });
   }
-  return { sql, open, stop };
+  return { pg, sql, open, stop };
 }
 
 export type Tab = Awaited<ReturnType<Awaited<ReturnType<typeof start>>["open"]>>;

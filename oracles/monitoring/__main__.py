@@ -17,7 +17,7 @@ import traceback
 from pathlib import Path
 
 from . import figures, reloads
-from .faults import CONSUMER, FAULTS, archiving_to, repeating
+from .faults import ALLOW, CONSUMER, FAULTS, archiving_to, repeating, subscribed
 from .site import PACKAGED, ROOT, Site, wait
 
 
@@ -44,7 +44,8 @@ def dashboard(site):
         empty.difference_update([query for query in empty if site.prometheus.values(query)])
         return not empty
 
-    with repeating(site.nodes[1], "INSERT INTO orders VALUES (1)", "SELECT 1 / 0"), contextlib.suppress(AssertionError):
+    writes = repeating(site.nodes[1], "INSERT INTO orders VALUES (1)", "SELECT 1 / 0")
+    with subscribed(site.leader()), writes, contextlib.suppress(AssertionError):
         wait("data", have_data)
     assert not empty, f"no data for {sorted(empty)}"
     print(f"  {len(queries)} queries return data")
@@ -107,7 +108,7 @@ def main():
                 run(check.__name__, check, node)
         for check in (reloads.proxies, reloads.archive):
             run(check.__name__, check, site)
-        site.start_cluster(**archiving_to(site.folder / "archive"))
+        site.start_cluster(**ALLOW, **archiving_to(site.folder / "archive"))
         site.leader().sql(CONSUMER)
         for check in (dashboard, rules, healthy_cluster):
             run(check.__name__, check, site)

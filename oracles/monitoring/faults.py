@@ -14,6 +14,8 @@ from pathlib import Path
 
 import psycopg
 
+from replication.slots import lose_slot
+
 from .site import wait
 
 # For each alert: its fault, the label `cluster` of the servers that it hits, and whether the short run has it.
@@ -25,6 +27,7 @@ CONSUMER = """
         BEGIN INSERT INTO copies VALUES (NEW.id); RETURN NULL; END $$;
     CREATE TRIGGER copying AFTER INSERT ON orders FOR EACH ROW ASYNC EXECUTE FUNCTION copy_order()"""
 WRITE = "UPDATE items SET n = n + 1 WHERE id = 1"
+ALLOW = {"outbound_allow": "127.0.0.1"}
 
 
 def fault(*alerts, on="single", is_short=False):
@@ -124,6 +127,51 @@ def blocked_trigger(site):
         site.leader().sql("INSERT INTO orders VALUES (1)")
         yield
     yield
+
+
+@contextlib.contextmanager
+def subscribed(node):
+    """The table `followed` subscribes to another database of the same server. Yields a connection to that database."""
+    table = "CREATE TABLE followed (id int PRIMARY KEY)"
+    node.sql("CREATE DATABASE origin", table)
+    with node.connect(dbname="origin") as origin:
+        origin.execute(f"{table}; CREATE PUBLICATION p FOR TABLE followed")
+        node.sql(f"CREATE SUBSCRIPTION s CONNECTION '{node.url('origin')}?sslmode=disable' PUBLICATION p")
+        wait("the copy", lambda: node.sql("SELECT 1 FROM ndb_subscription_status WHERE state = 'streaming'"))
+        yield origin
+    node.sql("DROP SUBSCRIPTION s", "DROP TABLE followed", "DROP DATABASE origin WITH (FORCE)")
+
+
+@fault("SubscriptionStopped", is_short=True)
+def conflicting_row(site):
+    with site.single(**ALLOW) as node, subscribed(node) as origin:
+        yield
+        node.sql("INSERT INTO followed VALUES (1)")
+        origin.execute("INSERT INTO followed VALUES (1)")
+        wait("the error", lambda: site.prometheus.values('ndb_subscription_error{sqlstate="23505"}'))
+        yield
+        node.sql("DELETE FROM followed")
+        yield
+
+
+@fault("SubscriptionBehind")
+def disabled_subscription(site):
+    with site.single(**ALLOW) as node, subscribed(node):
+        yield
+        for action in ("DISABLE", "ENABLE"):
+            node.sql(f"ALTER SUBSCRIPTION s {action}")
+            yield
+
+
+@fault("SlotLost")
+def unread_slot(site):
+    with site.single(environment={"NODEDB_TEST_THRESHOLDS": "low"}) as node:
+        node.sql("CREATE TABLE t (n int)", "SELECT pg_create_logical_replication_slot('s', 'wal2json')")
+        yield
+        lose_slot(node.sql)
+        yield
+        node.sql("SELECT pg_drop_replication_slot('s')")
+        yield
 
 
 @fault("LeaderChanging", on="main")

@@ -194,7 +194,7 @@ groups:
           runbook: docs/guides/troubleshooting.md#the-archive-keeps-failing
 
       - alert: NodeDBConsumerBehind
-        expr: (ndb_consumer_lag_seconds > 10 * 60 unless ndb_consumer_state == 4) or ndb_consumer_state == 3
+        expr: (ndb_consumer_lag_seconds > 10 * 60 unless ndb_consumer_state == 4) or ndb_consumer_state{kind!="slot"} == 3
         for: 5m
         labels:
           severity: warning
@@ -210,6 +210,35 @@ groups:
         annotations:
           summary: "The consumer {{ $labels.consumer }} in {{ $labels.database }} has dead letters."
           runbook: docs/guides/troubleshooting.md#a-consumer-has-dead-letters
+
+  - name: nodedb-replication
+    rules:
+      # The source keeps its log meanwhile, so its disk fills.
+      - alert: NodeDBSubscriptionStopped
+        expr: ndb_subscription_state == 3 or ndb_subscription_state == 4
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The subscription {{ $labels.subscription }} in {{ $labels.database }} cannot reach its source, or cannot apply a change."
+          runbook: docs/guides/troubleshooting.md#a-subscription-has-stopped
+
+      - alert: NodeDBSubscriptionBehind
+        expr: (ndb_subscription_lag_seconds > 10 * 60 and ndb_subscription_state == 0) or ndb_subscription_state == 5
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The subscription {{ $labels.subscription }} in {{ $labels.database }} lags or is disabled."
+          runbook: docs/guides/troubleshooting.md#a-subscription-has-stopped
+
+      - alert: NodeDBSlotLost
+        expr: ndb_consumer_state{kind="slot"} == 3
+        labels:
+          severity: critical
+        annotations:
+          summary: "The replication slot {{ $labels.consumer }} in {{ $labels.database }} is lost."
+          runbook: docs/guides/troubleshooting.md#a-replication-slot-is-lost
 
   - name: nodedb-configuration
     rules:

@@ -385,6 +385,8 @@ fn metrics_page(node: &Node) -> Page {
             "`GET /metrics` returns these in the Prometheus text format. \
              [Operating](../guides/operating.md#metrics) explains the most important ones. \
              The metrics of consumers have the labels `database`, `consumer`, `kind` and `id`. \
+             A replication slot is a consumer of the kind `slot`. \
+             The metrics of subscriptions have the labels `database` and `subscription`. \
              A node of a [cluster](../guides/cluster.md#watching) also has the gauges `ndb_node_id`, `ndb_leader` and \
              `ndb_raft_term`, and with the labels `node` and `role` the gauges `ndb_node_healthy`, \
              `ndb_node_lag_entries` and `ndb_node_lag_seconds`.",

@@ -3,8 +3,9 @@
 import { TabbedPage } from "../../shell/TabbedPage";
 import { Consumers, Schedules, Webhooks } from "./consumers";
 import { LiveQuery, Streams, Topics } from "./feeds";
+import { Replication } from "./replication";
 
-const TABS = { Streams, Topics, "Live query": LiveQuery, Consumers, Schedules, Webhooks };
+const TABS = { Streams, Topics, "Live query": LiveQuery, Consumers, Schedules, Webhooks, Replication };
 
 export default function EventsPage() {
   return <TabbedPage title="Events" tabs={TABS} />;

@@ -1,6 +1,7 @@
 //! `/metrics` in Prometheus' text format, from one table.
 
 mod health;
+mod subscriptions;
 
 use std::fmt::Write;
 use std::sync::atomic::Ordering;

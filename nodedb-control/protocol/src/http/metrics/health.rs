@@ -20,6 +20,7 @@ pub(super) fn write(out: &mut String, node: &Node, reports: &[CoreReport]) {
     sessions(out, node);
     databases(out, node);
     waits(out, node, reports);
+    super::subscriptions::write(out, node);
     let help = "Always 1. The label has the version of NodeDB.";
     labelled(
         out,
@@ -152,7 +153,7 @@ fn process(out: &mut String, node: &Node, host: &HostState) {
     plain(out, &all);
 }
 
-fn kind_of(name: &str) -> &'static str {
+pub(super) fn kind_of(name: &str) -> &'static str {
     if name.ends_with("_total") {
         "counter"
     } else {

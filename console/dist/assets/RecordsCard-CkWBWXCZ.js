@@ -1,1 +1,0 @@
-import{r,y as e}from"./states-DUxg_h9v.js";import{i}from"./controls-B5vVdnPZ.js";import{t}from"./List-DriTihMR.js";import{l}from"./react-udcPtZ65.js";var a=l();function o({title:l,aside:o,statement:s,everyMs:c,...n}){return a.jsx(i,{title:l,aside:o,children:a.jsx(r,{query:e(s,c),children:r=>a.jsx(t,{label:l,rows:r,...n})})})}export{o as t};
