@@ -62,10 +62,10 @@ mirror_models() { # serves the downloaded models until the command ends, and poi
     read -r _ _ _ _ _ port _ <&"$output" && export HF_ENDPOINT=http://127.0.0.1:$port
 }
 
-install_from_conda() { # install_from_conda PACKAGE VERSION
+install_from_conda() { # install_from_conda PACKAGE VERSION [MORE…]
     rm -rf "$cache/nodedb-ci-$1-$2"
     has micromamba || { echo "put $1 $2 or micromamba on the PATH"; return 1; }
-    micromamba create -q -y -p "$cache/nodedb-ci-$1-$2" -c conda-forge "$1=$2"
+    micromamba create -q -y -p "$cache/nodedb-ci-$1-$2" -c conda-forge "$1=$2" "${@:3}"
 }
 
 install_rust_tool() { # install_rust_tool NAME VERSION: conda-forge has a binary, and compiling takes several minutes

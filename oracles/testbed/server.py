@@ -240,30 +240,45 @@ class Postgres(Process):
     """PostgreSQL without passwords, at `port`. It refuses to run as root, so root runs it as the user `postgres`.
 
     `settings` are `name=value`. A missing data directory is made by initdb with `initdb_options`, or as a standby of
-    `primary`.
+    `primary`. `programs` is the `bin` folder of another version.
     """
 
     name, database, user = "PostgreSQL 15", "postgres", "postgres"
     # SIGKILL would leave its child processes and its shared memory behind.
     stop_signal, kill_signal = signal.SIGINT, signal.SIGQUIT
 
-    def __init__(self, data_dir=None, settings=(), initdb_options=(), primary=None):
+    def __init__(self, data_dir=None, settings=(), initdb_options=(), primary=None, programs=None):
         super().__init__(data_dir and os.path.abspath(data_dir))
-        owner = {"user": "postgres", "group": "postgres", "extra_groups": []} if os.getuid() == 0 else {}
+        self._owner, self._program = {}, lambda name: [f"{programs}/{name}" if programs else pg_tool(name)]
+        if os.getuid() == 0 and programs:
+            # Only root may be able to read that folder. In a user namespace root keeps its files under another name.
+            self._program = lambda name: [
+                "unshare",
+                "--map-user=postgres",
+                "--map-group=postgres",
+                f"{programs}/{name}",
+            ]
+        elif os.getuid() == 0:
+            self._owner = {"user": "postgres", "group": "postgres", "extra_groups": []}
         if not os.path.exists(self.data_dir):
             os.mkdir(self.data_dir, 0o700)
-            if owner:
+            if self._owner:
                 os.chmod(self.folder, 0o755)
                 shutil.chown(self.data_dir, "postgres", "postgres")
             if primary:
-                command = [pg_tool("pg_basebackup"), "-d", primary.url(), "--write-recovery-conf", "--checkpoint=fast"]
+                options = ["-d", primary.url(), "--write-recovery-conf", "--checkpoint=fast"]
+                command = [*self._program("pg_basebackup"), *options]
             else:
-                command = [pg_tool("initdb"), "-U", self.user, "-A", "trust", *initdb_options]
-            subprocess.run([*command, "-D", self.data_dir], check=True, stdout=subprocess.DEVNULL, cwd="/", **owner)
-        self.port = free_port()
-        settings = ["listen_addresses=127.0.0.1", "unix_socket_directories=", *settings]
-        command = [pg_tool("postgres"), "-D", self.data_dir, "-p", self.port, *(f"-c{text}" for text in settings)]
-        self.launch(command, cwd="/", **owner)
+                command = [*self._program("initdb"), "-U", self.user, "-A", "trust", *initdb_options]
+            command += ["-D", self.data_dir]
+            subprocess.run(command, check=True, stdout=subprocess.DEVNULL, cwd="/", **self._owner)
+        self.port, self.settings = free_port(), ["listen_addresses=127.0.0.1", "unix_socket_directories=", *settings]
+        self.start()
+
+    def start(self):
+        """Starts the server on its data directory and its port, and waits."""
+        options = ["-D", self.data_dir, "-p", self.port, *(f"-c{text}" for text in self.settings)]
+        self.launch([*self._program("postgres"), *options], cwd="/", **self._owner)
         probe = [pg_tool("pg_isready"), "--quiet", "-d", self.url()]
         self.wait_until(lambda: subprocess.run(probe).returncode == 0, 0.1)
 
