@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_types::CommitTs;
 use nodedb_types::limits::CLOCK_PERIODS_MAX;
+use nodedb_types::replication::lsn;
 use nodedb_types::wall_time::{Beginning, Pace, Period, SHORT_LEAD_US_MAX, WallTimes};
 
 /// If the commit clock is so many timestamps (5 ms) ahead of its pace, the wall clock has stepped back.
@@ -115,6 +116,13 @@ impl Clock {
     /// [`Clock::reveal`] before the commit is applied or acknowledged.
     pub fn next_hidden(&self) -> CommitTs {
         CommitTs(self.take(1, false).start)
+    }
+
+    /// Returns the timestamp of a commit in which `event_rows` rows have events. It also takes the timestamps before it that
+    /// the LSNs of these rows need (L2). Without `is_visible`, it works like [`Clock::next_hidden`].
+    pub fn next_commit(&self, event_rows: u64, is_visible: bool) -> CommitTs {
+        let count = lsn::timestamps_for(event_rows);
+        CommitTs(self.take(count, is_visible).end - 1)
     }
 
     /// Advances [`Clock::visible`] to at least `commit_ts`, which the clock has issued.
@@ -492,6 +500,31 @@ mod tests {
         assert_eq!(clock.next(), CommitTs(a.0 + 1));
         clock.observe(CommitTs(1 << 40));
         assert_eq!(clock.next(), CommitTs((1 << 40) + 1));
+    }
+
+    #[test]
+    fn concurrent_commits_have_lsns_of_their_own() {
+        use nodedb_types::replication::PgLsn;
+
+        let clock = Clock::new(Arc::new(Fixed(AtomicU64::new(100_000))));
+        let commit = |rows: u64| {
+            let commit_ts = clock.next_commit(rows, rows.is_multiple_of(2));
+            clock.next();
+            (
+                PgLsn::of_change(commit_ts, 2 * rows),
+                PgLsn::after(commit_ts),
+            )
+        };
+        let mut ranges: Vec<(PgLsn, PgLsn)> = std::thread::scope(|scope| {
+            let commits = || Vec::from_iter((0..500).map(|at| commit(at * 37 % 200)));
+            let threads = [(); 4].map(|()| scope.spawn(commits));
+            threads
+                .into_iter()
+                .flat_map(|own| own.join().unwrap())
+                .collect()
+        });
+        ranges.sort_unstable();
+        assert!(ranges.is_sorted_by(|earlier, later| earlier.1 < later.0));
     }
 
     /// The wall clock and the monotonic clock, in milliseconds.

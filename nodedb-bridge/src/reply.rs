@@ -57,6 +57,8 @@ pub enum Frame {
     Vote {
         prepare_ts: CommitTs,
         chunks: Box<[TxnId]>,
+        /// How many of the participant's rows have events. See [`crate::clock::Clock::next_commit`].
+        event_rows: u64,
     },
     /// The transaction has committed at this timestamp. A core sends this instead of a vote, when a `Prepare` request let
     /// it commit at once.

@@ -21,6 +21,7 @@ pub mod item;
 mod models;
 mod object;
 mod orphans;
+mod publication;
 mod routines;
 mod schema;
 mod script;
@@ -267,6 +268,7 @@ async fn write_statements(
     out.append(&models.embeddings)?;
     out.append(&synced)?;
     out.append(&events.consumers)?;
+    out.append(&publication::read(client, dump).await?)?;
     out.append(&events.retention)?;
     out.append(&schema.retention)?;
     out.append(&end_users)?;

@@ -33,6 +33,7 @@ const CEILING_LEAD_MS: u64 = 2_000;
 const CEILING_RENEWAL_MS: u64 = 1_000;
 /// Timestamps that a leader may take beyond its ceiling before an entry raises it.
 const CEILING_MARGIN: u64 = 1 << 23;
+const _: () = assert!(nodedb_types::replication::lsn::COMMIT_TIMESTAMPS_MAX < CEILING_MARGIN);
 
 /// The payload of an entry in the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -23,9 +23,9 @@ use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
 
 /// The version of the data directory format that this build reads and writes. It also covers the rows of the catalog.
-pub const FORMAT: u32 = 11;
-/// The oldest version that this build reads. It only lacks tablespaces. A directory or a backup of a version outside of
-/// this range is refused.
+pub const FORMAT: u32 = 12;
+/// The oldest version that this build reads. It only lacks tablespaces and logical replication. A directory or a backup of
+/// a version outside of this range is refused.
 pub const OLDEST_FORMAT: u32 = 10;
 
 /// The entries that a file system or a storage system puts into a new volume. A directory with only these counts as empty.

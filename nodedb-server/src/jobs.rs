@@ -13,12 +13,14 @@ use nodedb_protocol::http::ReplyCleanup;
 use nodedb_redis::collect::{ItemCleanup, RespTables};
 use nodedb_services::analyze::AutoAnalyze;
 use nodedb_services::group::progress::GroupProgress;
+use nodedb_services::publisher::job::SlotUpkeep;
 use nodedb_services::retention::Retention;
 use nodedb_services::retention::expiry::Expiry;
 use nodedb_services::retention::file_sets::FileSetCleanup;
 use nodedb_services::retention::history::HistoryRetention;
 use nodedb_services::retention::partitions::PartitionAging;
 use nodedb_services::schedule::ScheduleJob;
+use nodedb_services::subscriber::Subscribers;
 use nodedb_services::supervisor::job::Consumers;
 use nodedb_services::sync::cleanup::SyncCleanup;
 use nodedb_services::sync::subscription::Subscriptions;
@@ -61,6 +63,7 @@ impl BackgroundJob for SampleLoad {
 /// Each job with its name in the log and its cadence.
 fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)> {
     let replies_kept = config.reply_retention;
+    let slots = Box::new(SlotUpkeep::default());
     vec![
         ("lineage", Cadence::pausing(SECOND), Box::new(SaveLineage)),
         // Each table has an interval of its own; a run only finds those that are due.
@@ -117,6 +120,14 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             Cadence::pausing(SECOND),
             HeldAfterRestore::new(Box::new(Subscriptions)),
         ),
+        (
+            "subscribers",
+            Cadence::pausing(SECOND),
+            HeldAfterRestore::new(Box::new(Subscribers {
+                confirms_before_commit: crate::planted::confirms_before_commit(),
+            })),
+        ),
+        ("slots", Cadence::pausing(SECOND), slots),
         (
             "analyze",
             Cadence::pausing(SECOND).throttled(5),

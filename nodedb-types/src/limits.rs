@@ -530,6 +530,11 @@ pub const CONSUMER_LOG_BYTES_MAX: u64 = 16 << 30;
 /// The bytes of new WAL after which a background consumer saves its read position, even if it had no events to process.
 /// Otherwise its old position would keep old WAL from being released.
 pub const CONSUMER_SAVE_BYTES: u64 = 32 << 20;
+/// The maximum number of replication slots of a node, in all databases together.
+pub const REPLICATION_SLOTS_MAX: usize = 64;
+/// The maximum number of schema changes that are kept for the replication slots of one database. Each has an earlier
+/// definition of a table or a publication. A slot that needs more of them is lost.
+pub const REPLICATION_HISTORY_MAX: usize = 16_384;
 /// The pause in milliseconds before a consumer retries after its first failure. The pause doubles with each further
 /// failure.
 pub const CONSUMER_BACKOFF_MS_MIN: u64 = 50;

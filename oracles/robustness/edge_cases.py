@@ -50,7 +50,7 @@ NOT_OF_A_STATEMENT = {
     "a login": "JWT_ SUBJECT_ INVERTED_WRITE_",
     "gigabytes, or minutes of a debug build": "LARGE_COMMIT_ LOAD_CHUNKS_ STATEMENT_BYTES_ LARGE_ROW_ ARRAY_ELEMENTS_ BITS_MAX "
     "SORTED_EXPORT_ NOTIFY_TRANSACTION_ GEOMETRY_CROSSINGS_ GEOMETRY_SEGMENTS_ GEOMETRY_PAIRS_ H3_CELLS_ STREAM_TABLE_EVENTS_ "
-    "STREAM_HISTORY_ DATABASES_MAX STATEMENT_EXPANSION_",
+    "STREAM_HISTORY_ REPLICATION_HISTORY_ DATABASES_MAX STATEMENT_EXPANSION_",
 }
 
 
@@ -267,6 +267,7 @@ def repeated(statement, n):
 SERIES = lambda n: [T, "CREATE INDEX ON t (v)", f"INSERT INTO t SELECT g, g % 7 FROM generate_series(1, {n}) g"]
 TEXT_INDEX = [T, ROW, "CREATE INDEX ON t USING fulltext (v)"]
 TRIGRAMS = "CREATE INDEX ON t USING gin (v gin_trgm_ops)"
+NO_SLOTS = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots"
 WEBHOOK = f"CREATE WEBHOOK w# ON TOPIC p URL 'http://127.0.0.1:9/' SECRET 'whsec_{'QUFB' * 8}'"
 COUNTS = {
     "NAME_BYTES_MAX": lambda n: [f"CREATE TABLE {'é' * (n // 2)}{'t' * (n % 2)} ({'c' * n} serial PRIMARY KEY, {'d' * n} int UNIQUE CHECK ({'d' * n} > 0)) "
@@ -335,6 +336,7 @@ COUNTS = {
     "SCHEDULE_HISTORY_MAX": lambda n: [f"CREATE SCHEDULE s CRON '0 0 29 2 *' WITH (history = {n}) AS SELECT 1"],
     "OWNED_CONSUMERS_MAX": lambda n: [f"BEGIN; {listed('''CREATE SCHEDULE s# CRON '0 0 29 2 *' AS SELECT 1''', n, ';')}; ROLLBACK"],
     "WEBHOOKS_MAX": lambda n: ["CREATE TOPIC p", f"BEGIN; {listed(WEBHOOK, n, ';')}; ROLLBACK"],
+    "REPLICATION_SLOTS_MAX": lambda n: [NO_SLOTS, f"SELECT pg_create_logical_replication_slot('s' || g, 'wal2json') FROM generate_series(1, {n}) g", NO_SLOTS],
     "STREAM_TABLES_MAX": lambda n: [listed("CREATE TABLE t# (id int)", n, ";"), f"CREATE CHANGE STREAM @ ON {listed('t#', n)}", "SELECT * FROM STREAM @"],
 }  # fmt: skip
 

@@ -217,6 +217,9 @@ CREATE UNLOGGED TABLE tuned (id int NOT NULL, t text, u int, CONSTRAINT tuned_u 
 CREATE UNIQUE INDEX tuned_id ON tuned (id DESC NULLS LAST) WITH (fillfactor = 80)
 ALTER TABLE tuned REPLICA IDENTITY USING INDEX tuned_id, CLUSTER ON tuned_id
 ALTER TABLE base REPLICA IDENTITY FULL
+CREATE PUBLICATION "Some rows" FOR TABLE computed (n) WHERE (n > 0), base WITH (publish = 'insert, delete')
+CREATE PUBLICATION of_schema FOR TABLES IN SCHEMA public WITH (publish_via_partition_root)
+CREATE PUBLICATION whole FOR ALL TABLES
 CREATE INDEX ON tuned USING hash (t)
 CREATE INDEX ON tuned USING brin (id) WITH (pages_per_range = 4)
 CREATE INDEX ON tuned (t COLLATE "C" text_pattern_ops, twice(id)) WHERE t <> ''

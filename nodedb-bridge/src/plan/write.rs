@@ -349,6 +349,8 @@ pub struct Prepare {
     /// rows fit into one WAL frame. That frame also serves as the commit decision. If the frame's durability is unknown,
     /// the request fails with 40003.
     pub may_commit: bool,
+    /// The sum of `event_rows` in the votes of the other participants, if the core may commit.
+    pub voted_event_rows: u64,
 }
 
 /// A request to check a serializable transaction's reads at commit. Fails with 40001 if the data has changed.

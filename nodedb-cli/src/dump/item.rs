@@ -58,6 +58,8 @@ pub enum Kind {
     Stream,
     ConsumerGroup,
     Webhook,
+    /// A publication, or one of its tables or schemas.
+    Publication,
     Schedule,
     /// What one grantor has granted to one role on one object.
     Privileges,

@@ -117,7 +117,7 @@ impl Verdict {
             | Topic | NotNull | Identity | Generated | Expression | Embedding | PrimaryKey
             | Constraint | Period | Index | Versioning | Attachment | View | MaterializedView
             | Refresh | Graph | Trigger | Replaceable | Stream | ConsumerGroup | Webhook
-            | Schedule | Privileges | Setting => HARMLESS,
+            | Publication | Schedule | Privileges | Setting => HARMLESS,
         }
     }
 
@@ -184,7 +184,7 @@ impl Verdict {
             Container | Collation | Enum | Composite | Domain | DomainRule | SequenceOwner
             | Tablespace | Table | Topic | NotNull | Generated | Embedding | Period | Index
             | Versioning | Attachment | MaterializedView | Refresh | Graph | Replaceable
-            | Stream | ConsumerGroup => Verdict::losing("the data", &new.name, None),
+            | Stream | ConsumerGroup | Publication => Verdict::losing("the data", &new.name, None),
         }
     }
 
@@ -223,6 +223,7 @@ impl Verdict {
             Identity => Verdict::losing("the next number", parent, None),
             Versioning => Verdict::losing("the history", parent, None),
             Stream | Webhook => Verdict::losing("the unread events", name, None),
+            Publication => Verdict::losing("the changes for subscribers", name, None),
             Trigger if is_async(item) => {
                 Verdict::losing("the events that wait for a trigger", parent, None)
             }

@@ -31,7 +31,7 @@ use super::change::DdlContext;
 use super::lake::iceberg;
 use super::remote_files::RemoteFiles;
 use super::stop::Stop;
-use super::{locks, object, stream_history};
+use super::{locks, object, replication_history, stream_history};
 
 /// A part of the catalog that has a lock of its own.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -319,7 +319,9 @@ fn finish<'a>(
         Box::pin(object::user_type::check_cascaded(ddl, before, stop)).await?;
         Box::pin(iceberg::option::check_statement(ddl, before, stop)).await?;
         Box::pin(stream_history::record_leaves(ddl)).await?;
+        Box::pin(object::publication::after_statement(ddl, before, stop)).await?;
         Box::pin(ddl.lock_changed(stop)).await?;
-        Box::pin(object::hold_used(ddl, before, stop)).await
+        Box::pin(object::hold_used(ddl, before, stop)).await?;
+        Box::pin(replication_history::after_statement(ddl, before)).await
     })
 }

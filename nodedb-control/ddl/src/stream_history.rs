@@ -280,7 +280,7 @@ async fn extend(
 }
 
 /// A definition without the parts that readers of old events do not need.
-fn for_readers(table: &Collection) -> Collection {
+pub(crate) fn for_readers(table: &Collection) -> Collection {
     Collection {
         checks: Vec::new(),
         properties: TableProperties {

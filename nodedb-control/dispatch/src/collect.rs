@@ -44,8 +44,9 @@ pub fn unexpected(frame: &Frame) -> Failure {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Vote {
     /// The core has prepared the transaction and waits for the commit decision. The list has extra transaction ids that
-    /// must commit together with it: a bulk load logs its rows in chunks, each under its own id.
-    Ready(Vec<TxnId>),
+    /// must commit together with it: a bulk load logs its rows in chunks, each under its own id. The number counts the rows that
+    /// have events.
+    Ready(Vec<TxnId>, u64),
     /// The core has committed the transaction at this timestamp. In two-phase commit, the core that is asked last can
     /// commit at once, because all other cores have prepared.
     Committed(CommitTs),
@@ -262,7 +263,9 @@ impl Dispatcher {
 
     pub async fn vote(&self, reader: ReplyReader) -> Result<Vote> {
         self.one(reader, |frame| match frame {
-            Frame::Vote { chunks, .. } => Ok(Vote::Ready(chunks.into_vec())),
+            Frame::Vote {
+                chunks, event_rows, ..
+            } => Ok(Vote::Ready(chunks.into_vec(), event_rows)),
             Frame::Committed(commit_ts) => Ok(Vote::Committed(commit_ts)),
             other => Err(other),
         })

@@ -130,6 +130,11 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
+    /// Whether the database subscribes to a publication. Its rows may then violate valid foreign keys.
+    fn has_subscriptions(&self) -> bool {
+        false
+    }
+
     /// Returns all overloads of the user-defined function or procedure with this name.
     fn routines_named(&self, _name: &RelationName) -> Vec<Arc<Routine>> {
         Vec::new()
@@ -172,6 +177,11 @@ pub trait Catalog: Send + Sync {
     /// Returns the database's tablespace for cold tables, if it has one.
     fn tablespace(&self) -> Option<Arc<nodedb_types::file_set::Tablespace>> {
         None
+    }
+
+    /// Returns all publications, ordered by name.
+    fn publications(&self) -> Vec<Arc<crate::publication::Publication>> {
+        Vec::new()
     }
 
     /// Returns the collations that users have created.
@@ -275,9 +285,27 @@ pub enum StateView {
     ServerSettings,
     /// The row of `pg_stat_database` for what all databases share.
     SharedByDatabases,
+    /// The rows of `pg_replication_slots`.
+    Slots,
     Statements,
     StatementsInfo,
+    Subscriptions(SubscriptionView),
     Wal,
+}
+
+/// The system views of the subscriptions to publications.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SubscriptionView {
+    /// `pg_subscription`.
+    Definitions,
+    /// `pg_subscription_rel`.
+    Tables,
+    /// `pg_stat_subscription`.
+    Workers,
+    /// `pg_stat_subscription_stats`.
+    Errors,
+    /// `ndb_subscription_status`.
+    Status,
 }
 
 /// The interface through which statements read files on the server or in a bucket as tables, and write rows to files.
@@ -355,8 +383,8 @@ pub trait Sessions: Send + Sync {
         Ok(false)
     }
 
-    /// The bytes that all cores have written to the WAL since the start.
-    fn wal_written_bytes(&self) -> u64 {
+    /// The LSN after all commits so far.
+    fn current_lsn(&self) -> u64 {
         0
     }
 

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`size`], [`volatility`], [`name`], [`oid`], [`coercion`], [`type_name`] | rules about values, names and types |
 //! | [`sketch`], [`collation`], [`spatial`], [`text_search`], [`algorithm`] | the algorithms behind functions |
-//! | [`array`], [`routine`], [`property_graph`], [`extension`], [`user_type`] | definitions of catalog objects |
+//! | [`array`], [`routine`], [`property_graph`], [`publication`], [`extension`], [`user_type`] | definitions of catalog objects |
 //! | [`statistics`] | row counts and samples of tables, for the planner |
 //! | [`catalog`] | the traits through which SQL sees the catalog and the session |
 //! | [`batch`], [`function`], [`aggregate`] | the tables of functions and aggregates, with their kernels |
@@ -30,6 +30,7 @@ pub mod function;
 pub mod name;
 pub mod oid;
 pub mod property_graph;
+pub mod publication;
 pub mod routine;
 pub mod size;
 pub mod sketch;

@@ -108,8 +108,8 @@ impl Sessions for Watched {
         Err(Mode::Confined.refusal("pg_reload_conf()"))
     }
 
-    fn wal_written_bytes(&self) -> u64 {
-        self.0.wal_written_bytes()
+    fn current_lsn(&self) -> u64 {
+        self.0.current_lsn()
     }
 
     fn blockers(&self, process_id: i32) -> Vec<i32> {

@@ -31,6 +31,7 @@ use sqlparser::ast::{Expr, ObjectName};
 
 use super::Session;
 use super::execution::{Execution, Tag};
+use super::routine::isolated::Isolated;
 use super::schema::boxed;
 
 pub fn table_changed() -> Failure {
@@ -56,8 +57,37 @@ impl Session {
         Ok(session)
     }
 
-    /// It waits only briefly for locks.
-    fn of_job(worker: &Rc<Worker>, origin: Origin, role: RoleId) -> Result<Session> {
+    /// Creates the session in which a subscription of `owner` applies changes. Foreign keys and ordinary triggers are off
+    /// in it, so it fails with 42501 unless `owner` is a superuser. Tables are written in [`Session::as_owner`].
+    pub fn of_subscription(worker: &Rc<Worker>, owner: RoleId) -> Result<Session> {
+        let role = worker.catalog.load().role_by_id(owner);
+        let role = role.ok_or_else(table_changed)?;
+        let settings = [
+            ("application_name", "subscription"),
+            ("session_replication_role", "replica"),
+            ("search_path", ""),
+            ("statement_timeout", "0"),
+            ("lock_timeout", "0"),
+        ];
+        let mut session = Session::without_connect_check(worker, &role, settings, false)?;
+        Arc::make_mut(&mut session.info).inputs.is_subscriber = true;
+        session.set_background();
+        Ok(session)
+    }
+
+    /// Runs `work` with the owner of `table` as the current role. The table's defaults, checks and triggers cannot get the
+    /// session's role back, and leave nothing in the session (S2).
+    pub async fn as_owner<T>(
+        &mut self,
+        table: &Collection,
+        work: impl AsyncFnOnce(&mut Session) -> Result<T>,
+    ) -> Result<T> {
+        let scope = Isolated::enter(self, Some(table.access.owner), Some(&table.name), None)?;
+        work(&mut *scope.session).await
+    }
+
+    /// Creates a session for the node's own work, as `role`. It waits only briefly for locks.
+    pub fn of_job(worker: &Rc<Worker>, origin: Origin, role: RoleId) -> Result<Session> {
         let role = worker.catalog.load().role_by_id(role);
         let role = role.ok_or_else(table_changed)?;
         let lock_wait = RETENTION_LOCK_WAIT_MS.to_string();

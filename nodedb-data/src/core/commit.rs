@@ -156,6 +156,14 @@ impl Part {
     }
 }
 
+/// Counts the rows for which a replication slot may send a change. Those of the catalog stand for `TRUNCATE`.
+pub fn event_rows(parts: &[Part]) -> u64 {
+    let has_events = |part: &&Part| part.table.emit.get().is_some() || part.table.id.is_system();
+    let rows =
+        |part: &Part| part.effects.len() + part.loaded.iter().map(Inserts::count).sum::<usize>();
+    parts.iter().filter(has_events).map(rows).sum::<usize>() as u64
+}
+
 /// The action to take once appended WAL records are durable.
 pub enum WorkKind {
     Rows {

@@ -174,13 +174,10 @@ impl State {
     ///
     /// The commit stays hidden from searches until it is applied, unless it can be acknowledged earlier: with `is_lazy`, or
     /// in a cluster.
-    pub fn next_ts(&self, is_lazy: bool) -> CommitTs {
+    pub fn next_ts(&self, event_rows: u64, is_lazy: bool) -> CommitTs {
         self.emitter.hold_low(self.clock.now());
-        if is_lazy || self.replication.is_some() {
-            self.clock.next()
-        } else {
-            self.clock.next_hidden()
-        }
+        let is_visible = is_lazy || self.replication.is_some();
+        self.clock.next_commit(event_rows, is_visible)
     }
 
     /// Waits for `event`. It also asks for an early WAL flush, because the event may depend on unflushed records. Fails if

@@ -458,10 +458,10 @@ impl State {
                 transaction.reopen();
                 transaction.stage.set(Stage::Prepared);
                 self.changed.notify();
-                let chunks = transaction.loaded.chunks();
+                let vote = transaction.vote(prepare_ts);
                 // Once it has voted, another core may decide, and forget that.
                 self.publish_open();
-                reply.send(Frame::Vote { prepare_ts, chunks }).await
+                reply.send(vote).await
             }
             Err(failure) => {
                 self.forget(&transaction).await;
@@ -666,7 +666,8 @@ impl State {
         let parts = Rc::into_inner(transaction.parts.take())
             .ok_or_else(|| Failure::internal("the rows of a transaction are in use"))?;
         let _whole = Critical;
-        let commit_ts = self.next_ts(false);
+        let rows = super::commit::event_rows(&parts) + prepare.voted_event_rows;
+        let commit_ts = self.next_ts(rows, false);
         statement.note_commit(commit_ts);
         for draft in &mut drafts {
             draft.commit_ts = commit_ts;

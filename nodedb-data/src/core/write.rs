@@ -414,7 +414,9 @@ impl Plan<'_> {
         parts: Vec<Part>,
         statement: &Statement,
     ) -> Result<(CommitTs, Rc<Ticket>)> {
-        let commit_ts = self.state.next_ts(self.is_lazy);
+        let commit_ts = self
+            .state
+            .next_ts(super::commit::event_rows(&parts), self.is_lazy);
         statement.note_commit(commit_ts);
         for draft in &mut drafts {
             draft.commit_ts = commit_ts;

@@ -69,6 +69,15 @@ pub(crate) async fn run_event_function(
 ) -> Result<Returned> {
     use EventFunction as F;
     session.pace(deadline).await?;
+    if function.is_of_slots() {
+        return Box::pin(crate::publisher::functions::run(
+            session, function, call, deadline,
+        ))
+        .await;
+    }
+    if function == F::PublicationTables {
+        return crate::publisher::functions::publication_tables(session, call);
+    }
     let called = format!("{}()", call.callee.routine.name);
     if matches!(function, F::Publish | F::ConsumeTopic | F::ConsumeStream) {
         session.check_unrestricted(&called)?;

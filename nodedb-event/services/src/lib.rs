@@ -16,7 +16,9 @@
 //! | [`supervisor`] | starts the consumers; `SHOW CONSUMERS`, `ALTER CONSUMER` and `WAIT FOR CONSUMER` |
 //! | [`schedule`] | the port through which the event plane runs schedules |
 //! | [`retention`] | deletes old rows, old versions and expired rows |
+//! | [`subscriber`] | subscriptions to the publications of another server |
 //! | [`sync`] | offline sync |
+//! | [`publisher`] | replication slots and their output plugins |
 //! | [`json_value`] | values as JSON, for sync and the listeners |
 //! | `listing`, `end_users`, `functions`, `statements` | the views, functions and statements that control passes on |
 
@@ -30,10 +32,12 @@ pub mod json_size;
 pub mod json_value;
 mod listing;
 pub mod live;
+pub mod publisher;
 pub mod retention;
 pub mod schedule;
 mod statements;
 pub mod stream;
+pub mod subscriber;
 pub mod supervisor;
 pub mod sync;
 pub mod topic;

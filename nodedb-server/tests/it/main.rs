@@ -30,6 +30,7 @@ mod protocol;
 mod queues;
 mod races;
 mod reference;
+mod replication;
 mod routines;
 mod scan;
 mod schema;

@@ -172,8 +172,8 @@ impl TableProperties {
     }
 }
 
-/// A table's `REPLICA IDENTITY` setting. In PostgreSQL, it selects the old column values that a change reports.
-/// Here it has no effect, because change streams always report the whole old row.
+/// A table's `REPLICA IDENTITY` setting. It selects the old column values that a replication slot sends.
+/// Change streams always report the whole old row.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum ReplicaIdentity {
     #[default]

@@ -59,7 +59,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-control/expr",
         "size volatility name oid coercion type_name sketch collation case spatial text_search \
-         algorithm array routine property_graph extension user_type statistics catalog batch function \
+         algorithm array routine property_graph publication extension user_type statistics catalog batch function \
          aggregate expr",
     ),
     (
@@ -96,7 +96,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-event/services",
         "analyze stream topic group live consumer trigger webhook embedding view supervisor schedule \
-         retention listing end_users json_size json_value sync functions statements",
+         retention listing end_users json_size json_value sync subscriber publisher functions statements",
     ),
     (
         "nodedb-control/sql",
@@ -108,7 +108,7 @@ const ORDERS: &[(&str, &str)] = &[
         "nodedb-types",
         "comment id limits quote name simd sqlstate threshold untrusted_json yield_point access failure acl \
          budget heap database datetime wall_time lineage delimited notice scram access_token geo numeric \
-         role_budget role value arrow_map audit schema index_limit sequence wire",
+         role_budget role value arrow_map audit schema index_limit replication sequence wire",
     ),
     ("xtask", "child copies dist header soak speed tidy"),
 ];

@@ -38,6 +38,13 @@ pub(super) struct Events<'a> {
     streams: BTreeMap<StreamId, StreamId>,
 }
 
+/// Returns the consumers that a copy gets. A replication slot stays with the template.
+fn copied(template: &Snapshot) -> Vec<Definition> {
+    let mut all = consumer::all(template);
+    all.retain(|own| own.kind != Kind::Slot);
+    all
+}
+
 impl<'a> Events<'a> {
     /// Allocates the new ids.
     pub(super) async fn new(
@@ -47,7 +54,7 @@ impl<'a> Events<'a> {
         stop: &mut Stop,
     ) -> Result<Events<'a>> {
         let mut consumers = BTreeMap::new();
-        for old in consumer::all(template) {
+        for old in copied(template) {
             consumers.insert(old.id, object::new_id(ddl, stop).await?);
         }
         // In ascending order, which is that of the tables within one stream.
@@ -114,7 +121,7 @@ impl<'a> Events<'a> {
         for stream in self.template.all_streams() {
             self.copy_stream(stream, table(stream.collection)).await?;
         }
-        for old in consumer::all(self.template) {
+        for old in copied(self.template) {
             let (id, feeds) = (
                 self.consumers[&old.id],
                 consumer::feeds(self.template, old.id),
@@ -164,7 +171,7 @@ impl<'a> Events<'a> {
             .unwrap_or_default();
         let now = Position::at(worker.node.clock.next());
         let position = match old.kind {
-            Kind::Trigger | Kind::Schedule | Kind::Group => Position::default(),
+            Kind::Trigger | Kind::Schedule | Kind::Group | Kind::Slot => Position::default(),
             Kind::Embedding => now,
             Kind::Webhook => Position {
                 offsets: row.position.offsets,
@@ -181,7 +188,7 @@ impl<'a> Events<'a> {
         let must_pause = match old.kind {
             // They would repeat the template's effects on other systems.
             Kind::Schedule | Kind::Webhook => true,
-            Kind::Group => false,
+            Kind::Group | Kind::Slot => false,
             // The new owner can replace objects that the consumer uses with its own owner's rights (S2).
             Kind::Trigger | Kind::View | Kind::Embedding => {
                 owner != self.template.database().access.owner

@@ -51,6 +51,7 @@ pub(super) async fn copy(
     for object in template
         .all_objects()
         .filter(|object| !object.header().name.is_temporary() && !events.has(object))
+        .filter(|object| !matches!(object, nodedb_transaction::catalog::object::Object::Slot(_)))
     {
         names.extend(
             object
@@ -128,7 +129,7 @@ pub(super) async fn copy(
 
 /// Fails with 0A000 if the database has something that a copy cannot have.
 fn check_copyable(template: &Snapshot) -> Result<()> {
-    if template.all_subscribed().next().is_some() {
+    if template.all_subscribed().next().is_some() || template.all_subscriptions().next().is_some() {
         return Err(Failure::unsupported(
             "copying a database with subscriptions",
         ));

@@ -13,9 +13,11 @@ pub mod model;
 pub(super) mod named;
 pub(super) mod owned;
 pub mod property_graph;
+pub(super) mod publication;
 mod recorded;
 pub mod routine;
 pub mod schedule;
+pub mod subscription;
 pub(crate) mod tablespace;
 pub mod user_type;
 pub mod view;
@@ -47,6 +49,7 @@ pub(super) async fn run(
         ObjectStatement::Webhook(own) => Box::pin(webhook::run(ddl, own, stop)).await,
         ObjectStatement::Model(own) => Box::pin(model::run(ddl, own, stop)).await,
         ObjectStatement::Tablespace(own) => Box::pin(tablespace::run(ddl, own, stop)).await,
+        ObjectStatement::Publication(own) => Box::pin(publication::run(ddl, own, stop)).await,
         ObjectStatement::EndUser(own) => Box::pin(end_user::run(ddl, own, stop)).await,
         ObjectStatement::Schedule(own) => Box::pin(schedule::run(ddl, own, stop)).await,
         ObjectStatement::Graph(own) => Box::pin(property_graph::run(ddl, own, stop)).await,
@@ -151,6 +154,9 @@ pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) ->
         return Ok(());
     };
     let id = object.header().id;
+    if let Object::Subscription(own) = &object {
+        Box::pin(subscription::check_deletion(ddl, own)).await?;
+    }
     if let OnDrop::DeleteWithState(state) = rules.on_drop {
         ddl.delete_parts(state, id).await?;
     }

@@ -78,6 +78,7 @@ async fn replace(
             .insert(at, nodedb_types::access::Mask::Declared(reword(text)?));
     }
     crate::stream::reword(ddl, collection.id, reword).await?;
+    crate::object::publication::reword(ddl, collection.first_id(), reword, stop).await?;
     for column in changed.columns.iter_mut().filter(|c| c.is_generated) {
         column.default = column.default.as_deref().map(reword).transpose()?;
         if column.is_hidden {

@@ -25,6 +25,7 @@ use nodedb_query::CREATED_TABLE;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_transaction::catalog::pending::Change;
+use nodedb_transaction::catalog::replication_history::Truncation;
 use nodedb_transaction::catalog::{Snapshot, system};
 use nodedb_transaction::execute::nested::{RunAs, reach_temporary};
 use nodedb_transaction::execute::read;
@@ -32,6 +33,7 @@ use nodedb_transaction::node::job::Job;
 use nodedb_transaction::persist::cores::everywhere;
 use nodedb_transaction::persist::store;
 use nodedb_transaction::transaction::StatementContext;
+use nodedb_transaction::write::staged::insert_into_new;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::failure::Object;
 use nodedb_types::text::Formats;
@@ -383,7 +385,8 @@ async fn plan_copy(
 }
 
 /// Runs an `INSERT … SELECT` into a collection that no other session can see yet, and returns the number of rows. The rows
-/// are written in separate commits, outside of the transaction.
+/// are written in separate commits, outside of the transaction. Those of `CREATE TABLE AS` are part of it if a replication
+/// slot must send them.
 pub(super) async fn copy(
     ddl: &DdlContext,
     run_as: &RunAs,
@@ -392,6 +395,10 @@ pub(super) async fn copy(
     new: &Collection,
     report: impl Fn(u64),
 ) -> Result<u64> {
+    let own = ddl.catalog();
+    let replicated = own
+        .collection_by_id(new.id)
+        .filter(|table| own.is_replicated(table));
     let (context, read, sink) = plan_copy(ddl, run_as, catalog, insert, new).await?;
     // The sink's table is a stand-in that the current role owns.
     let rules = context.testing(new);
@@ -405,7 +412,10 @@ pub(super) async fn copy(
         done += rows.len() as u64;
         context.wait_for_sequences().await?;
         let rows = history::write_pending(&context, new, rows).await?;
-        let written = autocommit(&context, new.id, rows).await;
+        let written = match replicated {
+            Some(table) => insert_into_new(&context, context.require_command()?, table, rows).await,
+            None => autocommit(&context, new.id, rows).await,
+        };
         written.map_err(|failure| not_unique(&new.key_name(), failure))?;
         report(done);
     }
@@ -573,6 +583,11 @@ pub fn truncate<'a>(
             if restart {
                 sequence::restart_owned(ddl, id, stop).await?;
             }
+            let how = Truncation {
+                cascades: cascade,
+                restarts_identity: restart,
+            };
+            crate::replication_history::truncated(ddl, old, how).await?;
             replace(ddl, old, Collection::clone(old), None, stop).await?;
         }
         Ok(Outcome::noted(notices))

@@ -103,7 +103,8 @@ pub static RESOLVED: Function = Function::new(
     "",
 );
 
-fn named(value: Value, lookup: &dyn CatalogLookup) -> Result<Value> {
+/// Gives each object identifier in a value, such as a `regclass`, the name with which it is printed.
+pub fn named(value: Value, lookup: &dyn CatalogLookup) -> Result<Value> {
     let Some(of) = value.data_type_hint().filter(|of| of.needs_names()) else {
         return Ok(value);
     };

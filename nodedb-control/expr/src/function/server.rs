@@ -33,11 +33,11 @@ fn started(_: &[Value], environment: &Environment) -> Result<Value> {
 
 fn wal_position(_: &[Value], environment: &Environment) -> Result<Value> {
     Ok(Value::Int8(
-        environment.sessions.wal_written_bytes().cast_signed(),
+        environment.sessions.current_lsn().cast_signed(),
     ))
 }
 
-const WAL_POSITION: &str = "the bytes that the node has logged since its start, for monitoring";
+const WAL_POSITION: &str = "the position after all commits so far, which advances with time";
 const I: DataType = DataType::Int4;
 
 #[rustfmt::skip]
@@ -53,6 +53,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     stable("pg_current_wal_lsn", &[], PG_LSN, wal_position, WAL_POSITION),
     stable("pg_current_wal_flush_lsn", &[], PG_LSN, wal_position, WAL_POSITION),
     stable("pg_current_wal_insert_lsn", &[], PG_LSN, wal_position, WAL_POSITION),
+    row("pg_last_wal_receive_lsn", &[], PG_LSN, |_| Ok(Value::Null), "NULL, as on a server that is not in recovery"),
+    row("pg_last_wal_replay_lsn", &[], PG_LSN, |_| Ok(Value::Null), "NULL, as on a server that is not in recovery"),
     row("pg_is_wal_replay_paused", &[], DataType::Bool, |_| Ok(false.into()), "false: a follower never pauses"),
     row("pg_jit_available", &[], DataType::Bool, |_| Ok(false.into()), "false: queries are not compiled to machine code"),
     row("pg_column_compression", &[Argument::Any], TEXT_TYPE, |_| Ok(Value::Null), "NULL: values are not compressed one by one"),

@@ -150,13 +150,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the session runs on a follower",
     ),
     row(
-        "pg_relation_is_publishable",
-        &[INT8],
-        B,
-        |_| Ok(Value::Bool(false)),
-        "relations are not published this way",
-    ),
-    row(
         "row_count",
         &[INT8],
         DataType::Int8,

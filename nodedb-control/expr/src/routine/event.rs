@@ -1,4 +1,5 @@
-//! The built-in functions of change streams, topics, schedules, models, sync, end users and temporary files. The session runs them, like any routine.
+//! The built-in functions of change streams, topics, schedules, models, sync, end users, replication and temporary files.
+//! The session runs them, like any routine.
 
 use std::sync::{Arc, LazyLock};
 
@@ -34,6 +35,28 @@ pub enum EventFunction {
     BudgetUse,
     TemporaryFiles,
     IcebergTables,
+    PublicationTables,
+    CreateSlot,
+    DropSlot,
+    AdvanceSlot,
+    GetChanges,
+    PeekChanges,
+    GetBinaryChanges,
+    PeekBinaryChanges,
+}
+
+impl EventFunction {
+    /// Whether it creates, drops, moves or reads a replication slot.
+    pub fn is_of_slots(self) -> bool {
+        self.reads_slot() || matches!(self, Self::CreateSlot | Self::DropSlot | Self::AdvanceSlot)
+    }
+
+    fn reads_slot(self) -> bool {
+        matches!(
+            self,
+            Self::GetChanges | Self::PeekChanges | Self::GetBinaryChanges | Self::PeekBinaryChanges
+        )
+    }
 }
 
 /// Above the ids of the other internal routines, and below those of users' objects.
@@ -41,9 +64,11 @@ const FIRST_ID: u32 = 200;
 
 const EVENT: &str = "commit_ts int8, op text, key jsonb, before jsonb, after jsonb, table_name text, role_name text";
 
+const SLOT_READ: &str = "slot_name name, upto_lsn pg_lsn, upto_nchanges int4, options text[]";
+
 /// The name, the inputs, how many of them are required, and the columns of the result. The others default to NULL.
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 22] = [
+const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 30] = [
     ("ndb_stream", EventFunction::Stream, "stream text, since int8", 1, EVENT),
     ("ndb_stream_json", EventFunction::StreamJson, "stream text, since int8", 1, "commit_ts int8, key jsonb, event jsonb"),
     ("ndb_consume_stream", EventFunction::ConsumeStream, "stream text, group_name text, max_rows int8, wait interval", 2, EVENT),
@@ -87,6 +112,15 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 22] = [
     ("ndb_iceberg_tables", EventFunction::IcebergTables, "", 0,
         "schema_name text, table_name text, iceberg_name text, tag text, refreshed_at timestamptz, row_count int8, \
          bytes int8, metadata_location text"),
+    ("pg_get_publication_tables", EventFunction::PublicationTables, "pubname text", 1, "relid oid, attrs int2vector, qual pg_node_tree"),
+    ("pg_create_logical_replication_slot", EventFunction::CreateSlot, "slot_name name, plugin name, temporary bool, twophase bool", 2,
+        "slot_name name, lsn pg_lsn"),
+    ("pg_drop_replication_slot", EventFunction::DropSlot, "slot_name name", 1, ""),
+    ("pg_replication_slot_advance", EventFunction::AdvanceSlot, "slot_name name, upto_lsn pg_lsn", 2, "slot_name name, end_lsn pg_lsn"),
+    ("pg_logical_slot_get_changes", EventFunction::GetChanges, SLOT_READ, 3, "lsn pg_lsn, xid xid, data text"),
+    ("pg_logical_slot_peek_changes", EventFunction::PeekChanges, SLOT_READ, 3, "lsn pg_lsn, xid xid, data text"),
+    ("pg_logical_slot_get_binary_changes", EventFunction::GetBinaryChanges, SLOT_READ, 3, "lsn pg_lsn, xid xid, data bytea"),
+    ("pg_logical_slot_peek_binary_changes", EventFunction::PeekBinaryChanges, SLOT_READ, 3, "lsn pg_lsn, xid xid, data bytea"),
 ];
 
 pub(super) fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {
@@ -105,6 +139,13 @@ static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
         for optional in &mut all[required..] {
             optional.default = Some("NULL".to_owned());
         }
+        if let Some(options) = all.last_mut().filter(|_| function.reads_slot()) {
+            options.mode = Mode::Variadic;
+        }
+        let has_one_row = matches!(
+            function,
+            EventFunction::CreateSlot | EventFunction::AdvanceSlot
+        );
         all.extend(parameters(outputs, Mode::Out));
         Arc::new(Routine {
             id: CollectionId(FIRST_ID + function as u32),
@@ -115,7 +156,7 @@ static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
             form: Form::Quoted,
             parameters: all,
             returns: Declared::Is(if outputs.is_empty() { VOID } else { RECORD }),
-            returns_set: !outputs.is_empty(),
+            returns_set: !outputs.is_empty() && !has_one_row,
             attributes: Attributes::default(),
             requires: Default::default(),
             access: Default::default(),

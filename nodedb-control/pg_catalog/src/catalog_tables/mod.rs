@@ -37,6 +37,7 @@ mod pg_stats;
 mod pg_type;
 mod postgis;
 mod privilege;
+mod publication;
 mod routine;
 mod rows;
 mod schema;
@@ -74,6 +75,7 @@ pub use monitoring::is_secret;
 pub use pg_class::SYSTEM_COLUMNS;
 pub use pg_stats::{ancestors, visible_statistics};
 pub use privilege::Lookup;
+pub use publication::publication_tables;
 pub use routine::{RoutineName, routine_oid};
 pub use search::{find_relation, is_system_relation};
 pub use sequence::sequence_table;
@@ -187,6 +189,7 @@ static TABLES: &[&[Table]] = &[
     pg_stats::TABLES,
     pg_type::TABLES,
     postgis::TABLES,
+    publication::TABLES,
     routine::TABLES,
     schema::TABLES,
     sequence::TABLES,

@@ -28,9 +28,11 @@ pub(super) enum Place {
     DomainDefault,
     /// A routine.
     ParameterDefaults,
+    /// A publication, and the position of a member.
+    RowFilter,
 }
 
-const WORDS: [(Place, &str); 9] = [
+const WORDS: [(Place, &str); 10] = [
     (Place::Default, "DEFAULT"),
     (Place::Check, "CHECK"),
     (Place::IndexKeys, "INDEX_KEYS"),
@@ -40,6 +42,7 @@ const WORDS: [(Place, &str); 9] = [
     (Place::PolicyCheck, "POLICY_CHECK"),
     (Place::DomainDefault, "DOMAIN_DEFAULT"),
     (Place::ParameterDefaults, "PARAMETER_DEFAULTS"),
+    (Place::RowFilter, "ROW_FILTER"),
 ];
 
 impl Place {
@@ -110,6 +113,7 @@ impl Lookup {
                 };
                 Some(snapshot.printed_policy(table, condition.as_ref()?, is_pretty))
             }
+            Place::RowFilter => super::publication::row_filter(snapshot, oid, position, is_pretty),
             Place::DomainDefault => {
                 let own = snapshot
                     .catalog

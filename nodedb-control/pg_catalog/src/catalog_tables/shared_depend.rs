@@ -75,6 +75,10 @@ fn rows(snapshot: &Snapshot) -> Vec<Row> {
     for own in catalog.user_types().iter() {
         all.add_access(("pg_type", i64::from(own.oid())), &own.access);
     }
+    for own in catalog.publications() {
+        let oid = nodedb_expr::oid::collection_oid(own.id);
+        all.add_access(("pg_publication", oid), &own.access);
+    }
     for table in catalog.collections() {
         for (at, policy) in table.policies.all.iter().enumerate() {
             for role in policy.roles.iter() {

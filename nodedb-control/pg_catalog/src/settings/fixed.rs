@@ -18,6 +18,7 @@ const fn single(name: &'static str, value: &'static str, check: Check) -> Defini
     )
 }
 
+const _: () = assert!(nodedb_types::limits::REPLICATION_SLOTS_MAX == 64);
 const SIZE: &str = "PostgreSQL's value, for clients that compute with it.";
 const REPLICATION: &str = "PostgreSQL's replication is not supported.";
 
@@ -50,8 +51,8 @@ pub(super) static TABLE: &[Definition] = &[
     fact("max_locks_per_transaction", "64", SIZE),
     fact("max_logical_replication_workers", "0", REPLICATION),
     fact("max_pred_locks_per_transaction", "64", SIZE),
-    fact("max_replication_slots", "0", REPLICATION),
-    fact("max_wal_senders", "0", REPLICATION),
+    fact("max_replication_slots", "64", "The most replication slots of all databases together."),
+    fact("max_wal_senders", "64", "Each slot can have one reader."),
     fact("max_worker_processes", "0", "The server is one process."),
     fact("port", "0", "Port to which the client has connected."),
     single("quote_all_identifiers", "off", off),
@@ -60,7 +61,7 @@ pub(super) static TABLE: &[Definition] = &[
     fact("shared_preload_libraries", "pg_stat_statements", "Extensions that need no further setup."),
     fact("ssl", "off", "Whether the client's connection is encrypted."),
     fact("superuser_reserved_connections", "0", "A superuser can always log in."),
-    fact("synchronous_standby_names", "", REPLICATION),
+    fact("synchronous_standby_names", "", "No commit waits for a subscriber."),
     single("temp_file_limit", "-1", |v| exactly(v, "-1")),
     single("timezone_abbreviations", "Default", |v| exactly(v, "Default")),
     fact("track_activity_query_size", "4kB", "Length to which the statement of an idle session is cut."),
@@ -68,7 +69,7 @@ pub(super) static TABLE: &[Definition] = &[
     single("transform_null_equals", "off", off),
     fact("wal_block_size", "8192", SIZE),
     single("wal_consistency_checking", "", empty),
-    fact("wal_level", "minimal", REPLICATION),
+    fact("wal_level", "logical", "Logical replication needs no setup."),
     fact("wal_segment_size", "16MB", SIZE),
     single("zero_damaged_pages", "off", off),
 ];

@@ -137,7 +137,7 @@ pub(super) static TABLE: &[Definition] = &[
     kept("wal_compression", "off", on_or_off),
     kept("wal_init_zero", "on", on_or_off),
     kept("wal_recycle", "on", on_or_off),
-    kept("wal_sender_timeout", "1min", quantity),
+    setting("wal_sender_timeout", "1min", false, Some(quantity), "How long the reader of a replication slot may be silent; 0 for no limit."),
     kept("wal_skip_threshold", "2MB", quantity),
     kept("work_mem", "4MB", quantity),
     kept("xmlbinary", "base64", |v| only(v, &["base64", "hex"], &[])),

@@ -28,6 +28,7 @@ use nodedb_types::{Failure, Result, SqlState, access_token};
 use super::copy::{copy, copy_to};
 use super::extended::{Extended, NextStep, execute};
 use super::frame::{self, Message, Opening};
+use super::replication::{self, Replication};
 use super::reply::{self, Authentication, Severity};
 use super::results::{Stop, show, watched};
 use super::socket::{End, Socket};
@@ -43,7 +44,8 @@ const VERSION: u32 = 3 << 16 | 2;
 
 /// How a start-up has ended.
 enum Started {
-    Session(Box<Session>),
+    /// With the state of a replication connection, if it is one.
+    Session(Box<Session>, Option<Box<Replication>>),
     /// The leader serves the client.
     Relayed(Box<Upstream>),
     /// The client has logged in on the listener, so another worker must open its session.
@@ -89,7 +91,7 @@ async fn converse(stream: Stream, worker: Rc<Worker>, logged_in: Option<Box<Logg
     let started = shutdown.unless_begun(started, || true);
     let mut author = Author::of_client(origin.client);
     let end = match started.await {
-        Some(Ok(Started::Session(session))) => {
+        Some(Ok(Started::Session(session, replication))) => {
             Counters::add(&worker.node.counters.connections, 1);
             let _connected = session.activity().connected();
             author = session.activity().author;
@@ -101,6 +103,7 @@ async fn converse(stream: Stream, worker: Rc<Worker>, logged_in: Option<Box<Logg
                 follower: session.settings.is_on_follower().then(|| worker.clone()),
                 socket,
                 session: *session,
+                replication,
                 idle: &idle,
             };
             let sign = connection.session.cancel().clone();
@@ -249,7 +252,7 @@ fn begin(socket: &mut Socket, worker: &Rc<Worker>, client: &LoggedIn) -> Result<
         &secret[..4]
     };
     let session = open(worker, origin, principal, parameters, secret.to_vec());
-    let session = session.map_err(End::Broken)?;
+    let (session, replication) = session.map_err(End::Broken)?;
     // A follower that was promoted during the login has ended only the sessions that were open by then.
     let is_promoted = |known: &Arc<cluster::Cluster>| known.role() != cluster::Role::Following;
     if is_on_follower && worker.node.cluster().is_some_and(is_promoted) {
@@ -275,7 +278,7 @@ fn begin(socket: &mut Socket, worker: &Rc<Worker>, client: &LoggedIn) -> Result<
     }
     reply::backend_key(out, session.process(), secret);
     reply::ready(out, session.status());
-    Ok(Started::Session(Box::new(session)))
+    Ok(Started::Session(Box::new(session), replication))
 }
 
 /// Gives the connection to the leader, unless that is this node. `read`: the start-up message and what followed it.
@@ -293,6 +296,9 @@ async fn reads_here(worker: &Worker, parameters: &[(String, String)]) -> Result<
     let Some(cluster) = worker.node.cluster().filter(follows) else {
         return Ok(false);
     };
+    if replication::is_requested(parameter(parameters, "replication"))? {
+        return Ok(false);
+    }
     let settings = settings(parameters)?;
     match FollowerReads::among(settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))? {
         FollowerReads::Off => return Ok(false),
@@ -380,7 +386,7 @@ fn open(
     principal: &Principal,
     parameters: &[(String, String)],
     secret: Vec<u8>,
-) -> Result<Session> {
+) -> Result<(Session, Option<Box<Replication>>)> {
     let of = |wanted: &str| parameter(parameters, wanted);
     let user = user(parameters)?;
     let database = of("database").filter(|d| !d.is_empty()).unwrap_or(user);
@@ -389,12 +395,14 @@ fn open(
         Err(_) if database == user && *principal.role.name != *user => worker.clone(),
         found => found?,
     };
-    if of("replication").is_some_and(|r| !matches!(r, "false" | "off" | "no" | "0")) {
-        return Err(Failure::unsupported("the replication protocol"));
-    }
+    let replicates = replication::is_requested(of("replication"))?;
     let settings = settings(parameters)?;
     let settings = settings.iter().map(|(n, v)| (n.as_str(), v.as_str()));
-    Session::open(worker, origin, principal, settings, secret)
+    let session = Session::open(worker, origin, principal, settings, secret)?;
+    if replicates {
+        nodedb_services::publisher::slot::check_allowed(&session)?;
+    }
+    Ok((session, replicates.then(Box::default)))
 }
 
 /// The settings that a start-up message asks for.
@@ -456,6 +464,7 @@ struct Connection<'a> {
     socket: Socket,
     session: Session,
     extended: Extended,
+    replication: Option<Box<Replication>>,
     /// Set on a follower, which prepares for statements after each read from the socket.
     follower: Option<Rc<Worker>>,
     /// Nothing is asked for that is not answered.
@@ -586,6 +595,11 @@ impl Connection<'_> {
 
     /// `at`: characters in front of the statement that runs, for positions.
     async fn statements(&mut self, text: &str, at: &mut u32) -> Result<(), Stop> {
+        if let Some(own) = &mut self.replication
+            && Box::pin(own.run(text, &mut self.socket, &self.session, self.idle)).await?
+        {
+            return Ok(());
+        }
         let mut shared = self.session.shared_statement(text);
         let all = match &shared {
             Some(prepared) => vec![prepared.parsed.clone()],

@@ -13,6 +13,7 @@ pub mod extended;
 pub mod frame;
 mod notifications;
 mod parameters;
+mod replication;
 pub mod reply;
 mod results;
 mod socket;

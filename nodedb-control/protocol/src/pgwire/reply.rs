@@ -196,6 +196,11 @@ pub fn copy_out(out: &mut BytesMut, columns: usize, format: Format) {
     copy(out, b'H', columns, format);
 }
 
+/// Writes a CopyBothResponse message, which begins the stream of a replication slot.
+pub fn copy_both(out: &mut BytesMut) {
+    copy(out, b'W', 0, Format::Text);
+}
+
 fn copy(out: &mut BytesMut, kind: u8, columns: usize, format: Format) {
     let code = format_code(format);
     message(out, kind, |out| {

@@ -204,6 +204,19 @@ impl Socket {
         }
     }
 
+    /// Returns the next message if it has arrived. It neither waits nor sends the output.
+    pub fn ready_frame(&mut self) -> Result<Option<Frame>, End> {
+        loop {
+            if let Some(frame) = frame::frame(&mut self.input).map_err(End::Broken)? {
+                return Ok(Some(frame));
+            }
+            match futures::FutureExt::now_or_never(self.fill()) {
+                Some(filled) => filled?,
+                None => return Ok(None),
+            }
+        }
+    }
+
     /// Completes when the client disconnects. Await it alongside a running statement. Input that arrives meanwhile is
     /// buffered, up to a limit.
     pub async fn gone(&mut self) {

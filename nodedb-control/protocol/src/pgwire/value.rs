@@ -351,6 +351,24 @@ fn name_domain(cell: &mut [u8], column: &ResultColumn) {
     }
 }
 
+/// Encodes a value that is not NULL in its binary form, without its length.
+pub fn binary(
+    value: &Value,
+    of: nodedb_types::datatype::Declared,
+    encoding: Encoding,
+) -> Result<Vec<u8>> {
+    let mut out = BytesMut::new();
+    encode_as(&mut out, value, of.data_type);
+    if let Some(element) = out.get_mut(8..12).filter(|_| of.is_domain_array) {
+        element.copy_from_slice(&of.element().oid().to_be_bytes());
+    }
+    if encoding.is_unconverted() {
+        Ok(out.into())
+    } else {
+        Conversion::ToClient(encoding).binary(&out, of.data_type, 0)
+    }
+}
+
 /// Encodes a value of the type `of`. Only a `"char"` needs its type for that.
 fn encode_as(out: &mut BytesMut, value: &Value, of: DataType) {
     match (value, of) {

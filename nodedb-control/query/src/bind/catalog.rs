@@ -171,7 +171,6 @@ fn privilege_call(binder: &mut Binder<'_>, name: &str, arguments: &[&ast::Expr])
 
 /// Returns the catalog lookup that `function` needs when it runs, or `None` if it does not read the catalog.
 pub(super) fn access_lookup(binder: &mut Binder<'_>, function: &Function) -> Option<SharedLookup> {
-    binder.statement.effects.shows.core_counters |= function.name.starts_with("pg_current_wal_");
     let Kernel::Access(_) = function.kernel else {
         return None;
     };

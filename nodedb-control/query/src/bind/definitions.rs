@@ -30,8 +30,13 @@ impl BindContext<'_> {
     }
 
     /// Returns a `Lookup` that finds catalog objects as this session sees them.
-    pub(super) fn lookup(&self) -> Lookup {
+    pub fn lookup(&self) -> Lookup {
         Lookup::new(self.snapshot())
+    }
+
+    /// Returns the rows of `pg_get_publication_tables`, or `None` if there is no such publication.
+    pub fn publication_tables(&self, name: &str) -> Option<Vec<Vec<Value>>> {
+        crate::catalog_tables::publication_tables(&self.snapshot(), name)
     }
 
     /// Resolves a literal such as `'t'::regclass` from a stored definition to an OID. Returns `None` if the object does

@@ -31,6 +31,7 @@ pub mod parse;
 pub mod partition;
 pub mod policy;
 pub mod property_graph;
+pub mod publication;
 pub mod role;
 pub mod routine;
 pub mod schedule;

@@ -222,6 +222,9 @@ pub const STATEMENTS: &[Syntax] = &[
     row("alter webhook", webhook::alter, "ALTER WEBHOOK", Schema, "Changes the URL, the secret, the options or the owner of a webhook."),
     row("drop webhook", object::drop, "DROP WEBHOOK", Schema, "Drops webhooks."),
     row("show webhooks", consumer::show, "SHOW", Inspection, "Lists webhooks. A superuser can add `WITH SECRETS`."),
+    row("create publication", super::publication::create, "CREATE PUBLICATION", Schema, "Names tables whose changes a subscriber of logical replication gets."),
+    row("alter publication", super::publication::alter, "ALTER PUBLICATION", Schema, "Changes the tables, the options, the name or the owner of a publication."),
+    row("drop publication", object::drop, "DROP PUBLICATION", Schema, "Drops publications."),
     row("create tablespace", super::tablespace::create, "CREATE TABLESPACE", Schema, "Names the place in a bucket for cold tables and Iceberg's files."),
     row("alter tablespace", super::tablespace::alter, "ALTER TABLESPACE", Schema, "Changes the option `keep`, the name or the owner of a tablespace."),
     row("drop tablespace", super::tablespace::drop, "DROP TABLESPACE", Schema, "Drops a tablespace that has no cold table."),
@@ -229,8 +232,8 @@ pub const STATEMENTS: &[Syntax] = &[
     row("alter model", super::model::alter, "ALTER MODEL", Schema, "Changes the options, the name or the owner of a model."),
     row("drop model", object::drop, "DROP MODEL", Schema, "Drops models."),
     row("show models", consumer::show, "SHOW", Inspection, "Lists models. A superuser can add `WITH SECRETS`."),
-    row("create subscription", super::subscription::create, "CREATE SUBSCRIPTION", Schema, "Keeps tables in sync with another server, and catches up after time offline."),
-    row("alter subscription", super::subscription::alter, "ALTER SUBSCRIPTION", Schema, "Enables or disables a subscription, or changes its connection."),
+    row("create subscription", super::subscription::create, "CREATE SUBSCRIPTION", Schema, "Follows a publication of PostgreSQL, or keeps tables in sync with another server."),
+    row("alter subscription", super::subscription::alter, "ALTER SUBSCRIPTION", Schema, "Changes or refreshes a subscription, or skips a transaction."),
     row("drop subscription", super::subscription::drop, "DROP SUBSCRIPTION", Schema, "Ends a subscription. Its tables keep their rows."),
     row("wait for", consumer::wait, "WAIT", Inspection, "Waits until one consumer, or all, have applied what is committed."),
     row("show consumers", consumer::show, "SHOW", Inspection, "Lists consumers with their position, lag, state and last error."),
@@ -278,7 +281,7 @@ pub const UNSUPPORTED_OBJECTS: &[&str] = &[
     "access method", "conversion",
     "default conversion", "event trigger", "foreign data wrapper", "foreign table",
     "language", "large object", "procedural language",
-    "publication", "server",
+    "server",
     "system", "text search", "transform",
 ];
 
@@ -288,7 +291,6 @@ static NOTHING_TO_DROP: &[Syntax] = &[
     row("drop event trigger if exists", super::absent::drop, "DROP EVENT TRIGGER", Schema, ""),
     row("drop foreign data wrapper if exists", super::absent::drop, "DROP FOREIGN DATA WRAPPER", Schema, ""),
     row("drop foreign table if exists", super::absent::drop, "DROP FOREIGN TABLE", Schema, ""),
-    row("drop publication if exists", super::absent::drop, "DROP PUBLICATION", Schema, ""),
     row("drop server if exists", super::absent::drop, "DROP SERVER", Schema, ""),
 ];
 

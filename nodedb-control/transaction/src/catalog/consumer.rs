@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use nodedb_types::limits::STREAM_RETENTION_BYTES;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::Stream;
 use nodedb_types::{CollectionId, CommitTs, DataType, RelationName, RoleId};
@@ -44,6 +45,8 @@ pub enum Kind {
     Schedule,
     Group,
     Embedding,
+    /// A replication slot.
+    Slot,
 }
 
 impl Kind {
@@ -55,15 +58,16 @@ impl Kind {
             Kind::Schedule => "schedule",
             Kind::Group => "group",
             Kind::Embedding => "embedding",
+            Kind::Slot => "slot",
         }
     }
 
     /// Whether consumers of this kind run as a background task in `nodedb_services::consumer`. This is true for all kinds
-    /// except schedules and consumer groups. A statement can wait for a consumer only if it has such a task.
+    /// except schedules, consumer groups and slots. A statement can wait for a consumer only if it has such a task.
     pub fn has_task(self) -> bool {
         match self {
             Kind::Trigger | Kind::View | Kind::Webhook | Kind::Embedding => true,
-            Kind::Schedule | Kind::Group => false,
+            Kind::Schedule | Kind::Group | Kind::Slot => false,
         }
     }
 }
@@ -146,6 +150,11 @@ fn selected(catalog: &Snapshot, is_wanted: impl Fn(CollectionId) -> bool) -> Vec
             own.name.to_string()
         });
     }
+    for own in catalog.all_slots() {
+        add(own.id, Kind::Slot, own.access.owner, &|| {
+            own.name.to_string()
+        });
+    }
     all
 }
 
@@ -195,12 +204,17 @@ pub fn feeds(catalog: &Snapshot, consumer: CollectionId) -> Vec<Arc<Stream>> {
 
 impl Snapshot {
     /// Returns how many bytes of log are retained for a table's change streams, including the internal streams of
-    /// consumers and the streams of the partitioned tables above it. Returns `None` if there are no such streams.
+    /// consumers and the streams of the partitioned tables above it. A replication slot counts like a consumer.
+    /// Returns `None` if nothing reads the table's events.
     pub fn retention_of(&self, table: CollectionId) -> Option<u64> {
         let above = std::iter::successors(self.collection_by_id(table), |own| self.parent(own));
         let tables = std::iter::once(table).chain(above.skip(1).map(|own| own.id));
+        let replicated = self
+            .collection_by_id(table)
+            .filter(|own| self.is_replicated(own));
         (tables.flat_map(|id| self.streams_of(id)))
             .map(|stream| stream.retention_bytes)
+            .chain(replicated.map(|_| STREAM_RETENTION_BYTES))
             .max()
     }
 }

@@ -17,6 +17,7 @@
 //! | [`database`], [`role`], [`namespace`], [`sequence`], `access`, `comment` | the rows of other objects, and their parts |
 //! | [`serial`], [`key_value`] | defaults that call sequences, and the options of key-value tables |
 //! | [`stream_history`] | the schema changes that readers of a change stream must know |
+//! | [`publication`], [`slot`], [`replication_history`] | what a publisher of logical replication stores |
 //! | [`file_set`] | the rows of the ledger of folders in tablespaces |
 //! | [`audit`] | the rows of the audit log and their hash chain |
 
@@ -40,15 +41,19 @@ pub mod object;
 pub mod pending;
 pub mod policy_changes;
 mod properties;
+pub mod publication;
 pub mod published;
+pub mod replication_history;
 pub mod role;
 pub mod routines;
 pub mod schedule;
 pub mod sequence;
 pub mod serial;
+pub mod slot;
 pub mod snapshot;
 pub mod stream;
 pub mod stream_history;
+pub mod subscription;
 pub mod sync;
 pub mod system;
 pub mod topic;

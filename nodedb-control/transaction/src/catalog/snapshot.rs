@@ -730,6 +730,10 @@ impl Catalog for SessionCatalog {
         self.snapshot.all_graphs().cloned().collect()
     }
 
+    fn has_subscriptions(&self) -> bool {
+        self.snapshot.all_subscriptions().next().is_some()
+    }
+
     fn routines_named(&self, name: &RelationName) -> Vec<Arc<Routine>> {
         let all = self.snapshot.routines_named(name);
         all.filter(|own| !own.kind.is_indirect()).cloned().collect()
@@ -762,6 +766,10 @@ impl Catalog for SessionCatalog {
 
     fn tablespace(&self) -> Option<Arc<nodedb_types::file_set::Tablespace>> {
         self.snapshot.tablespace().cloned()
+    }
+
+    fn publications(&self) -> Vec<Arc<nodedb_expr::publication::Publication>> {
+        self.snapshot.all_publications().cloned().collect()
     }
 
     fn collations(&self) -> Vec<Arc<nodedb_expr::collation::UserCollation>> {

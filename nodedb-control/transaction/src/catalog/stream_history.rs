@@ -165,11 +165,27 @@ pub fn row(pending: &PendingEvent) -> Result<Vec<Value>> {
         key(pending.stream.id, pending.number),
         Value::Text(pending.effect.text()),
     ];
-    row.extend(system::collection_row(
-        &pending.before,
-        DatabaseId::DEFAULT,
-    )?);
-    let has_more = !pending.types.is_empty() || pending.before.is_partitioned();
+    let list = |leaves: &[Leaf]| -> Json {
+        let stored = |leaf: &Leaf| json!([leaf.id.0, leaf.positions.as_deref()]);
+        leaves.iter().map(stored).collect()
+    };
+    let mut leaves = Vec::new();
+    if pending.before.is_partitioned() {
+        leaves.push(("added_leaves", list(&pending.leaf_changes.added)));
+        leaves.push(("removed_leaves", list(&pending.leaf_changes.removed)));
+    }
+    row.extend(table_values(&pending.before, &pending.types, leaves)?);
+    Ok(row)
+}
+
+/// Encodes a table's definition and its types for [`read_table`]. The JSON in the last value also gets the `members`.
+pub(super) fn table_values(
+    table: &Collection,
+    types: &[Arc<UserType>],
+    members: Vec<(&str, Json)>,
+) -> Result<Vec<Value>> {
+    let mut row = system::collection_row(table, DatabaseId::DEFAULT)?;
+    let has_more = !types.is_empty() || !members.is_empty();
     if let Some(definition) = row.last_mut().filter(|_| has_more) {
         let mut all = match system::json_of(definition)? {
             columns @ Json::Array(_) => json!({ "columns": columns }),
@@ -180,13 +196,10 @@ pub fn row(pending: &PendingEvent) -> Result<Vec<Value>> {
             let definition = system::json_of(&row[3])?;
             Ok(json!([own.id.0, own.name.schema(), &*own.name, definition]))
         };
-        all["types"] = pending.types.iter().map(stored).collect::<Result<_>>()?;
-        let list = |leaves: &[Leaf]| -> Json {
-            let stored = |leaf: &Leaf| json!([leaf.id.0, leaf.positions.as_deref()]);
-            leaves.iter().map(stored).collect()
-        };
-        all["added_leaves"] = list(&pending.leaf_changes.added);
-        all["removed_leaves"] = list(&pending.leaf_changes.removed);
+        all["types"] = types.iter().map(stored).collect::<Result<_>>()?;
+        for (name, value) in members {
+            all[name] = value;
+        }
         *definition = system::jsonb(all)?;
     }
     Ok(row)

@@ -18,13 +18,14 @@
 //! | 14 | sys.dead_letters | consumer and number | the failure and the event |
 //! | 16 | sys.replies | what a client names its request by | when, hash of the request, reply, and the database and role that it counts for |
 //! | 17 | sys.partitions | topic and partition | first and next offset, bytes ([`super::topic`]) |
-//! | 18 | sys.group_positions | consumer group and partition | position, and when it moved ([`super::group`]) |
+//! | 18 | sys.group_positions | consumer group and partition | position, and when it moved ([`super::group`]); also the state of subscriptions (`persist::subscription`) |
 //! | 19 | sys.schedule_runs | schedule and due time | start, duration, result ([`super::schedule`]) |
 //! | 20 | sys.stream_options | id of a stream | its column list, filter and format ([`super::stream`]) |
 //! | 21 | sys.histories | number | a start or a tenure: its id, branch point and wall times (`persist::lineage`) |
 //! | 24 | sys.sync | kind, object and more | stamps, conflicts and replicas ([`super::sync`]) |
 //! | 25 | sys.file_sets | URL of a folder in a tablespace | its purpose, writer, size and release ([`super::file_set`]) |
 //! | 26 | sys.iceberg | kind, database, table and number | published snapshots, and copies of local rows (`ddl::lake::iceberg::state`) |
+//! | 27 | sys.replication_history | timestamp | a table or a publication before a schema change, for slots ([`super::replication_history`]) |
 //!
 //! Types are stored in the stable spelling of `DataType::spelling`. Rows are on shard 0, whatever their keys hash
 //! to. Only sys.audit and sys.sync use the other shards too.
@@ -74,6 +75,7 @@ pub const HISTORIES: CollectionId = CollectionId(21);
 pub const SYNC: CollectionId = CollectionId(24);
 pub const FILE_SETS: CollectionId = CollectionId(25);
 pub const ICEBERG: CollectionId = CollectionId(26);
+pub const REPLICATION_HISTORY: CollectionId = CollectionId(27);
 
 /// Builds the primary key for a system table that has several numbered rows per object: `of * 2^32 + number`. For
 /// example, `of` is the id of a topic and `number` is one of its partitions.
@@ -277,6 +279,11 @@ fn of_activity() -> Vec<Arc<Collection>> {
             ICEBERG,
             "sys.iceberg",
             &["key", "summary", "details"].map(|name| (name, text, true)),
+        ),
+        table(
+            REPLICATION_HISTORY,
+            "sys.replication_history",
+            &super::replication_history::COLUMNS,
         ),
     ]
 }

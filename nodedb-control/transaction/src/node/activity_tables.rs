@@ -200,11 +200,18 @@ impl SessionTables for Registry {
             StateView::ExtensionVersions => super::extension_folder::versions(&node),
             StateView::LogGaps => monitor::log_gaps(&node),
             StateView::Wal => vec![monitor::wal(&node)],
-            StateView::Replication => monitor::replication(&node, &reader.who),
+            StateView::Replication => {
+                let senders = super::slots::sender_rows(&node, &reader.who);
+                [monitor::replication(&node, &reader.who), senders].concat()
+            }
+            StateView::Slots => super::slots::rows(&node),
             StateView::ServerSettings => node.config.settings.rows(&reader.who),
             StateView::SharedByDatabases => vec![monitor::shared_by_databases(&node, &reader.who)],
             StateView::Locks => super::locks::view::rows(&node, &reader.who, &reader.snapshot),
             StateView::Statements => statements.rows(&reader.who, &reader.snapshot),
+            StateView::Subscriptions(view) => {
+                super::subscriptions::rows(view, &node, &reader.snapshot, &reader.who)
+            }
             StateView::StatementsInfo => vec![statements.info()],
         }
     }

@@ -260,11 +260,13 @@ impl ConsumedLog {
     }
 }
 
-/// Returns the ids of the consumers of a database that read the WAL.
+/// Returns the ids of the consumers of a database that read the WAL. A publication needs none: a slot that is created
+/// later begins later.
 fn log_readers(catalog: &Snapshot) -> Vec<CollectionId> {
     let all = consumer::all(catalog).into_iter();
     all.filter(|known| known.kind.has_task() && !consumer::feeds(catalog, known.id).is_empty())
         .map(|known| known.id)
+        .chain(catalog.live_slots().map(|slot| slot.id))
         .collect()
 }
 

@@ -29,8 +29,10 @@ pub(crate) mod recall;
 mod recall_table;
 pub mod registry;
 pub mod restored;
+pub mod slots;
 pub mod space;
 pub mod statistics;
+pub mod subscriptions;
 pub mod sync;
 pub mod text_statistics;
 pub mod topics;
@@ -334,8 +336,8 @@ impl Sessions for Node {
             .is_some())
     }
 
-    fn wal_written_bytes(&self) -> u64 {
-        self.monitor.cores.wal_bytes.get().cast_unsigned()
+    fn current_lsn(&self) -> u64 {
+        nodedb_types::replication::PgLsn::after(self.clock.now()).0
     }
 
     fn notification_queue_usage(&self) -> f64 {

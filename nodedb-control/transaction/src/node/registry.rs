@@ -30,6 +30,8 @@ pub struct Registry {
     pub blocking: super::locks::blocking::Blocking,
     pub notifications: Queue,
     pub consumers: Consumers,
+    pub slots: super::slots::Slots,
+    pub subscriptions: super::subscriptions::Subscriptions,
     /// Measurements of how many of the true nearest rows vector searches have found (their recall). Later searches use them
     /// to decide how much of an index to search.
     pub recalls: Recalls,

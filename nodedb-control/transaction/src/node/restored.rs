@@ -51,7 +51,7 @@ impl HeldJobs {
     pub fn holds(&self, kind: Kind, id: CollectionId) -> bool {
         let can_be_held = match kind {
             Kind::Schedule | Kind::Webhook | Kind::Embedding => true,
-            Kind::Trigger | Kind::View | Kind::Group => false,
+            Kind::Trigger | Kind::View | Kind::Group | Kind::Slot => false,
         };
         can_be_held && (self.copy().as_ref()).is_some_and(|copy| !copy.resumed.contains(&id))
     }

@@ -142,6 +142,8 @@ pub enum Edit {
         numbers: u32,
     },
     MoveTo(Position),
+    /// See [`Position::raise_slot`].
+    RaiseSlot(Position),
     /// Sets element number `offset` of the consumer's `position.offsets` to `to`, unless it is already higher. An
     /// incremental view keeps its retention cutoff in that list, and advances it this way. It also locks the consumer's
     /// stored row.
@@ -195,6 +197,7 @@ impl RowRewrite for Edit {
                 row.letters = row.letters.plus(*letters);
             }
             Edit::MoveTo(to) => row.position = to.clone(),
+            Edit::RaiseSlot(to) => row.position.raise_slot(to),
             Edit::Raise { offset, to } => {
                 if let Some(value) = row.position.offsets.get_mut(*offset) {
                     *value = (*value).max(*to);

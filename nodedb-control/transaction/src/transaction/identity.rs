@@ -120,6 +120,11 @@ impl Transaction {
         Ok(name)
     }
 
+    /// Makes all statements read at the snapshot at which a new replication slot begins. None may have run yet.
+    pub fn adopt_snapshot(&self, snapshot: SnapshotGuard) {
+        self.snapshots.main.replace(Some(snapshot));
+    }
+
     /// Runs `SET TRANSACTION SNAPSHOT`: all statements will read at the snapshot that was exported under this name.
     pub fn import_snapshot(&self, name: &str) -> Result<()> {
         let refused = |message: &str| Err(Failure::new(SqlState::FeatureNotSupported, message));

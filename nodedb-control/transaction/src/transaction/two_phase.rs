@@ -239,7 +239,7 @@ impl TwoPhaseCommit {
         vote: Result<Vote>,
         check: Option<Validate>,
     ) -> Result<CommitTs> {
-        let chunks = match vote {
+        let (chunks, event_rows) = match vote {
             Ok(Vote::Committed(commit_ts)) => {
                 assert!(check.is_none(), "reads are validated before the commit");
                 self.set_committed(context, commit_ts);
@@ -254,16 +254,16 @@ impl TwoPhaseCommit {
                 (context.worker.node.fatal)(&failure);
                 return Err(failure);
             }
-            Ok(Vote::Ready(chunks)) if chunks.len() > LOAD_CHUNKS_MAX => {
+            Ok(Vote::Ready(chunks, _)) if chunks.len() > LOAD_CHUNKS_MAX => {
                 let message = "transaction has loaded too many rows";
                 let failure = Failure::new(SqlState::ProgramLimitExceeded, message);
                 return self.abort(context, failure).await;
             }
-            Ok(Vote::Ready(chunks)) => chunks,
+            Ok(Vote::Ready(chunks, event_rows)) => (chunks, event_rows),
             Err(failure) => return self.abort(context, failure).await,
         };
         self.phase = Phase::Prepared;
-        let commit_ts = context.worker.node.clock.next();
+        let commit_ts = context.worker.node.clock.next_commit(event_rows, true);
         self.statement.note_commit(commit_ts);
         if let Some(check) = check
             && let Err(failure) = Box::pin(self.validate(context, check, commit_ts)).await
@@ -327,33 +327,39 @@ impl TwoPhaseCommit {
         let last = self.coordinator();
         if !self.last_decides || self.cores.len() == 1 {
             let may_commit = may_commit && self.cores.len() == 1;
-            return self.votes(self.cores.iter().copied(), may_commit).await;
+            return self.votes(self.cores.iter().copied(), may_commit, 0).await;
         }
         let others = self
             .cores
             .iter()
             .copied()
             .filter(|core| Some(*core) != last);
-        let Vote::Ready(mut chunks) = self.votes(others, false).await? else {
+        let Vote::Ready(mut chunks, event_rows) = self.votes(others, false, 0).await? else {
             return Err(Failure::internal(
                 "a core has committed before others have voted",
             ));
         };
         let may_commit = chunks.is_empty();
-        let vote = self.votes(last.into_iter(), may_commit).await;
+        let vote = self.votes(last.into_iter(), may_commit, event_rows).await;
         let mut vote = if may_commit {
             vote.map_err(of_last_vote)?
         } else {
             vote?
         };
-        if let Vote::Ready(more) = &mut vote {
+        if let Vote::Ready(more, _) = &mut vote {
             more.append(&mut chunks);
         }
         Ok(vote)
     }
 
     /// Collects the votes of some cores. It waits for all, so that none is in flight when the outcome is sent.
-    async fn votes(&self, cores: impl Iterator<Item = CoreId>, may_commit: bool) -> Result<Vote> {
+    /// `event_rows` is the sum in the earlier votes.
+    async fn votes(
+        &self,
+        cores: impl Iterator<Item = CoreId>,
+        may_commit: bool,
+        mut event_rows: u64,
+    ) -> Result<Vote> {
         let mut readers = Vec::new();
         for core in cores {
             assert!(
@@ -364,6 +370,7 @@ impl TwoPhaseCommit {
                 txn: self.txn,
                 participants: self.shards.clone(),
                 may_commit,
+                voted_event_rows: event_rows,
             });
             readers.push(self.dispatcher.send(core, &self.statement, op).await);
         }
@@ -372,7 +379,10 @@ impl TwoPhaseCommit {
         let mut failures = Vec::new();
         for reader in readers {
             match self.dispatcher.vote(reader).await {
-                Ok(Vote::Ready(more)) => chunks.extend(more),
+                Ok(Vote::Ready(more, rows)) => {
+                    chunks.extend(more);
+                    event_rows += rows;
+                }
                 Ok(Vote::Committed(commit_ts)) => committed = Some(commit_ts),
                 Err(failure) => failures.push(failure),
             }
@@ -384,7 +394,7 @@ impl TwoPhaseCommit {
         match (failures.into_iter().min_by_key(precedence), committed) {
             (Some(failure), _) => Err(failure),
             (None, Some(commit_ts)) => Ok(Vote::Committed(commit_ts)),
-            (None, None) => Ok(Vote::Ready(chunks)),
+            (None, None) => Ok(Vote::Ready(chunks, event_rows)),
         }
     }
 

@@ -184,6 +184,7 @@ async fn try_move(node: &Shared, from: i64, to: i64, sum: i32) -> bool {
             txn,
             participants,
             may_commit: false,
+            voted_event_rows: 0,
         });
         if let Err(failure) = call(node, core, at, prepare).await.result {
             assert_eq!(

@@ -136,6 +136,7 @@ fn a_transaction_does_not_prepare_on_a_row_that_was_given_up() {
             txn: staged.txn,
             participants: staged.participants.clone(),
             may_commit: false,
+            voted_event_rows: 0,
         });
         let voted = node.send(CoreId(0), node.statement(), prepare);
         fails(&node.finish(deleted).unwrap(), SqlState::DiskFull);

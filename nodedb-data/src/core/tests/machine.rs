@@ -488,6 +488,7 @@ impl Node {
                 txn: staged.txn,
                 participants: staged.participants.clone(),
                 may_commit: false,
+                voted_event_rows: 0,
             };
             let answer = self.call(core, Op::Prepare(prepare))?;
             if answer.result.is_err() {

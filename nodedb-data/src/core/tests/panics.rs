@@ -47,6 +47,7 @@ fn a_prepare_that_panics_can_be_finished() {
         txn: staged.txn,
         participants: staged.participants.clone(),
         may_commit: false,
+        voted_event_rows: 0,
     });
     fails(&node.call(CoreId(0), prepare).unwrap(), SqlState::Internal);
     node.finish_transaction(&staged, Outcome::Aborted).unwrap();

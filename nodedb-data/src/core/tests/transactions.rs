@@ -202,6 +202,7 @@ fn a_core_that_was_told_to_undo_votes_though_it_has_no_rows() {
         txn,
         participants: [ShardId(0)].into(),
         may_commit: true,
+        voted_event_rows: 0,
     };
     let answer = node.call(CoreId(0), Op::Prepare(prepare)).unwrap();
     answer.result.unwrap();

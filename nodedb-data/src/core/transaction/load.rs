@@ -27,11 +27,12 @@ use nodedb_bridge::plan::{
     CommandNumber, LoadRow, LoadRows, OnConflict, Outcome, RowAction, RowList, RowWrite,
     TransactionRef, at_line,
 };
+use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_types::{ActorId, CollectionId, Failure, Result, ShardId, SqlState, TxnId};
+use nodedb_types::{ActorId, CollectionId, CommitTs, Failure, Result, ShardId, SqlState, TxnId};
 
 use super::{Stage, Transaction};
-use crate::core::commit::{Draft, Part, Ticket, WorkKind};
+use crate::core::commit::{Draft, Part, Ticket, WorkKind, event_rows};
 use crate::core::memory::Growth;
 use crate::core::open::{BusyGuard, ROW_BYTES as OPEN_ROW_BYTES, Writer};
 use crate::core::queue::Queue;
@@ -163,6 +164,16 @@ impl LoadState {
         chunks.iter().map(|chunk| chunk.transaction.id).collect()
     }
 
+    /// Returns an upper bound of the loaded rows that have events.
+    pub fn event_rows(&self) -> u64 {
+        let tables = self.tables.borrow();
+        if tables.values().all(|table| table.emit.get().is_none()) {
+            return 0;
+        }
+        let logged: usize = self.chunks.borrow().iter().map(|own| own.size.rows).sum();
+        (logged + self.size.get().rows) as u64
+    }
+
     fn all_chunks(&self) -> Vec<Rc<Transaction>> {
         let chunks = self.chunks.borrow();
         chunks.iter().map(|p| p.transaction.clone()).collect()
@@ -253,6 +264,15 @@ async fn write_row(writer: &Writer<'_>, table: &Rc<Table>, row: LoadRow<'_>) -> 
 }
 
 impl Transaction {
+    /// Returns the vote for a commit. It names the chunks, and counts their rows with the others.
+    pub(super) fn vote(&self, prepare_ts: CommitTs) -> Frame {
+        Frame::Vote {
+            prepare_ts,
+            chunks: self.loaded.chunks(),
+            event_rows: event_rows(&self.parts()) + self.loaded.event_rows(),
+        }
+    }
+
     /// Rows of a load that are logged under a number of their own.
     fn chunk(id: TxnId, actor: ActorId, parts: Vec<Part>) -> Transaction {
         let chunk = Transaction::new(id, actor, None);
@@ -466,7 +486,7 @@ impl State {
             return Err(stale_schema(table.id));
         }
         let _whole = Critical;
-        let commit_ts = self.next_ts(false);
+        let commit_ts = self.next_ts(event_rows(&parts), false);
         for (draft, table) in drafts.iter_mut().zip(tables) {
             draft.commit_ts = commit_ts;
             table.intents.borrow_mut().enter(owner);

@@ -18,7 +18,7 @@ fn start(context: JobContext, consumer: Definition) -> Option<LocalBoxFuture<'st
     Some(match consumer.kind {
         Kind::Webhook => Box::pin(runner::run(context, consumer, webhook::Forwarder::new(id))),
         Kind::Embedding => Box::pin(runner::run(context, consumer, embedding::Filler::new(id))),
-        Kind::Schedule | Kind::Group => return None,
+        Kind::Schedule | Kind::Group | Kind::Slot => return None,
         Kind::Trigger => Box::pin(runner::run(context, consumer, trigger::AsyncTrigger(id))),
         Kind::View => {
             let handler = view::IncrementalView::new(consumer.clone());
@@ -35,7 +35,9 @@ async fn retry(session: &mut Session, consumer: &Definition, payload: &str) -> R
                 .retry(session, payload)
                 .await
         }
-        Kind::Schedule | Kind::Group => Err(Failure::internal("this consumer has no dead letters")),
+        Kind::Schedule | Kind::Group | Kind::Slot => {
+            Err(Failure::internal("this consumer has no dead letters"))
+        }
         Kind::Trigger => {
             trigger::AsyncTrigger(consumer.id)
                 .retry(session, payload)

@@ -267,6 +267,10 @@ async fn alter_consumer(
 ) -> Result<Vec<Failure>> {
     let node = &session.worker().node;
     let edit = match action {
+        _ if consumer.kind == Kind::Slot => {
+            let failure = Failure::unsupported("ALTER CONSUMER of a replication slot");
+            return Err(failure.with_hint("Use pg_replication_slot_advance."));
+        }
         Action::Pause | Action::Resume => Edit::Pause(action == Action::Pause),
         Action::Restart if consumer.kind == Kind::Trigger => {
             Edit::MoveTo(Position::at(CommitTs(node.clock.now().0 + 1)))

@@ -11,6 +11,7 @@ use crate::catalog::lookup::{CatalogLookup, CatalogRow, Object};
 use crate::function::{
     Argument, BOOL, Function, INT2, INT4, INT8, TEXT, TEXT_TYPE, arguments, wrong_arguments,
 };
+use crate::publication::is_publishable;
 
 const B: DataType = DataType::Bool;
 const I: DataType = DataType::Int4;
@@ -37,6 +38,7 @@ pub(in crate::function) static FUNCTIONS: &[Function] = &[
     look("pg_ts_dict_is_visible", &[INT8], B, |v, l| is_visible("pg_ts_dict", "dictnamespace", v, l), VISIBLE),
     look("pg_ts_parser_is_visible", &[INT8], B, |v, l| is_visible("pg_ts_parser", "prsnamespace", v, l), VISIBLE),
     look("pg_ts_template_is_visible", &[INT8], B, |v, l| is_visible("pg_ts_template", "tmplnamespace", v, l), VISIBLE),
+    look("pg_relation_is_publishable", &[RELATION], B, relation_is_publishable, "whether a publication can have the table"),
     look("pg_relation_is_updatable", &[RELATION, BOOL], I, relation_is_updatable, "the sum of 4, 8 and 16 if `UPDATE`, `INSERT` and `DELETE` work"),
     look("pg_column_is_updatable", &[RELATION, INT2, BOOL], B, column_is_updatable, "whether `UPDATE` can set a column"),
     look("pg_indexam_has_property", &[INT8, TEXT], B, method_has, "whether an index method has a property"),
@@ -142,6 +144,13 @@ fn relation_is_updatable(values: &[Value], lookup: &dyn CatalogLookup) -> Result
     };
     arguments!(values, relation, Value::Bool(with_triggers) => {
         Ok(Value::Int4(events(relation, None, *with_triggers, lookup)?.into_iter().map(bit).sum()))
+    })
+}
+
+fn relation_is_publishable(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    arguments!(values, relation => {
+        let fits = |own| matches!(own, Object::Table(table) if is_publishable(&table));
+        Ok(lookup.relation(relation)?.map(|own| fits(own.object)).into())
     })
 }
 

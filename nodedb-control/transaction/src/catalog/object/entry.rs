@@ -67,7 +67,7 @@ pub enum Ownership {
     /// The object has an owner, but no privileges can be granted on it.
     OwnerOnly,
     /// The object has an owner, but its kind's module in `ddl::object` must list and reassign the owned objects.
-    /// Extensions need this, because they do not have exactly one catalog row each.
+    /// Extensions need this, because they do not have exactly one catalog row each. No role owns a replication slot.
     Custom,
 }
 

@@ -20,8 +20,11 @@ mod group;
 pub mod membership;
 mod model;
 mod property_graph;
+mod publication;
 mod routine;
 mod schedule;
+mod slot;
+mod subscription;
 mod tablespace;
 mod user_type;
 mod view;
@@ -150,6 +153,11 @@ kinds! {
     Configuration(nodedb_expr::text_search::configuration::UserConfiguration) = configuration::ENTRY,
     AuthProvider(AuthProvider) = auth_provider::ENTRY,
     Tablespace(nodedb_types::file_set::Tablespace) = tablespace::ENTRY,
+    Publication(nodedb_expr::publication::Publication) = publication::ENTRY,
+    /// A replication slot.
+    Slot(super::slot::Slot) = slot::ENTRY,
+    /// A subscription to publications.
+    Subscription(super::subscription::Subscription) = subscription::ENTRY,
 }
 
 impl Kind {

@@ -158,6 +158,13 @@ impl TableLocks {
             .is_some_and(|lock| lock.taken.is_some())
     }
 
+    /// Returns the transactions that hold this lock in shared mode.
+    pub(crate) fn sharers(&self, collection: CollectionId) -> BTreeSet<TxnId> {
+        let all = self.lock();
+        let lock = all.by_id.get(&collection).into_iter();
+        lock.flat_map(|own| own.writers.keys()).copied().collect()
+    }
+
     /// Returns the transactions that hold or await a table lock. They include all that have written rows or changed a table.
     pub(crate) fn holders(&self) -> BTreeSet<TxnId> {
         let all = self.lock();

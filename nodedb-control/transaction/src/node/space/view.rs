@@ -67,6 +67,10 @@ pub fn log_readers(catalog: &Snapshot) -> Vec<LogReader> {
             all.insert(("consumer", own.name), feed.retention_bytes);
         }
     }
+    for own in catalog.live_slots() {
+        let retention_bytes = nodedb_types::limits::STREAM_RETENTION_BYTES;
+        all.insert(("consumer", own.name.to_string()), retention_bytes);
+    }
     let reader = |((kind, name), retention_bytes)| LogReader {
         kind,
         database: catalog.database().name.to_string(),

@@ -143,6 +143,15 @@ fn in_database(context: &StatementContext, id: CollectionId) -> CollectionId {
     }
 }
 
+/// Returns the transactions that hold a lock in shared mode.
+pub fn holders(
+    context: &StatementContext,
+    collection: CollectionId,
+) -> std::collections::BTreeSet<nodedb_types::TxnId> {
+    let locks = &context.worker.node.relations;
+    locks.sharers(in_database(context, collection))
+}
+
 /// Locks a table in shared mode, waiting if necessary. Inside a transaction, the transaction holds the lock and the
 /// result is `None`. Otherwise the result is a guard that holds the lock until it is dropped.
 pub async fn share(context: &StatementContext, collection: CollectionId) -> Result<Option<Held>> {

@@ -97,6 +97,7 @@ impl OneShot {
             statement: context.statement_of(Some(only_statement(txn, timeout_ns))),
             lease: Arc::default(),
             written: Written::default(),
+            event_rows: 0,
         };
         let is_committed = match rounds.both(&context, &commit, self.steps).await.transpose() {
             Some(vote) => commit.after_votes(&context, vote, None).await.map(|_| true),
@@ -121,6 +122,8 @@ struct Rounds {
     statement: Arc<Statement>,
     lease: Arc<Lease>,
     written: Written,
+    /// The sum in the votes so far.
+    event_rows: u64,
 }
 
 impl Rounds {
@@ -162,6 +165,7 @@ impl Rounds {
                     txn: commit.txn,
                     participants: commit.shards.clone(),
                     may_commit,
+                    voted_event_rows: self.event_rows,
                 })
             } else {
                 AfterSteps::Hold(self.lease.clone())
@@ -179,7 +183,12 @@ impl Rounds {
                         written.rows += rows;
                         has_stepped = true;
                     }
-                    Frame::Vote { chunks, .. } => assert!(chunks.is_empty(), "steps load nothing"),
+                    Frame::Vote {
+                        chunks, event_rows, ..
+                    } => {
+                        assert!(chunks.is_empty(), "steps load nothing");
+                        self.event_rows += event_rows;
+                    }
                     Frame::Committed(commit_ts) => committed = Some(commit_ts),
                     other => return Err(unexpected(&other)),
                 }
@@ -197,7 +206,7 @@ impl Rounds {
             Some(failure) => Err(failure),
             None if is_refused => Ok(None),
             None => Ok(Some(
-                committed.map_or(Vote::Ready(Vec::new()), Vote::Committed),
+                committed.map_or(Vote::Ready(Vec::new(), self.event_rows), Vote::Committed),
             )),
         }
     }

@@ -1,0 +1,446 @@
+//! Reads the events of all tables that a slot's client gets, and passes whole commits to a plugin.
+//!
+//! One request to the event plane covers all these tables, so the log is read once. The changes of a commit are counted
+//! before the first is sent, because their LSNs count backwards from the commit (L2).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::SinkExt;
+use futures::channel::mpsc;
+use futures::future::{Either, LocalBoxFuture, select};
+use nodedb_bridge::event::WriteEvent;
+use nodedb_bridge::port::{EventPosition, FeedPage, FeedRequest};
+use nodedb_bridge::runtime;
+use nodedb_control::session::Session;
+use nodedb_transaction::catalog::replication_history::Truncation;
+use nodedb_transaction::catalog::slot;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::shutdown;
+use nodedb_types::replication::PgLsn;
+use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
+
+use super::commit::Commit;
+use super::pgoutput::PgOutput;
+use super::plugin::{BinaryEncoder, Options, Output, Plugin, Values, Writer};
+use super::route::{Change, Route};
+use super::slot::{OpenSlot, check_allowed};
+use super::timeline::{Definitions, Source, Timeline, horizon};
+use super::wal2json::Wal2Json;
+use crate::consumer::feeds::ask;
+
+/// The bytes of messages that are passed on together.
+const CHUNK_BYTES: usize = 64 << 10;
+/// How often an idle reader follows the clock, in nanoseconds.
+const IDLE_NS: u64 = 500_000_000;
+
+/// Some messages of the plugin. They may end inside a commit.
+pub struct Chunk {
+    pub messages: Vec<Output>,
+    /// All commits that end at or before it are in this chunk or an earlier one.
+    pub position: PgLsn,
+    pub has_caught_up: bool,
+}
+
+/// Where a reading ends.
+#[derive(Clone, Copy)]
+pub struct Limit {
+    /// The first commit that is not read.
+    pub before: CommitTs,
+    /// No commit begins after so many messages.
+    pub messages: u64,
+}
+
+impl Limit {
+    pub const NONE: Limit = Limit {
+        before: CommitTs(u64::MAX),
+        messages: u64::MAX,
+    };
+}
+
+pub struct Decoder<'a> {
+    session: &'a Session,
+    slot: &'a OpenSlot,
+    deadline: &'a Deadline,
+    plugin: Box<dyn Plugin>,
+    out: Writer,
+    chunks: mpsc::Sender<Chunk>,
+    /// The first commit whose messages are not all written.
+    position: CommitTs,
+    /// What is left of the limit.
+    limit: Limit,
+}
+
+/// The routes of one span of the timeline.
+struct Routes {
+    until: CommitTs,
+    /// In the order in which their tables were created.
+    all: Vec<Route>,
+    /// The index in `all` of each collection's route.
+    indexes: BTreeMap<CollectionId, usize>,
+    collections: Arc<[CollectionId]>,
+    /// The tables that the span's only commit has truncated.
+    truncated: Vec<Route>,
+    truncation: Truncation,
+    is_one_commit: bool,
+}
+
+impl Routes {
+    /// Advances the timeline to the span that begins at `from`.
+    fn new(timeline: &mut Timeline, from: CommitTs, plugin: &dyn Plugin) -> Routes {
+        let span = timeline.advance(from);
+        let within = |all: &Definitions, source: &Source| {
+            let lineage = all.lineage(&source.version);
+            let selection = plugin.select(all, &timeline.catalog, &lineage)?;
+            Some(Route::new(source.clone(), lineage, selection))
+        };
+        let (mut truncated, mut truncation) = (Vec::new(), Truncation::default());
+        for (id, how) in &span.truncated {
+            let route = timeline.definitions.tables.get(id).and_then(|version| {
+                let source = Source {
+                    version: version.clone(),
+                    age: 0,
+                    is_emptied: false,
+                };
+                within(&timeline.definitions, &source)
+            });
+            // As in PostgreSQL, a partition that is sent as its root has no message of its own.
+            let is_sent =
+                |own: &Route| own.named().first_id() == *id && own.sends(|all| all.truncate);
+            if let Some(route) = route.filter(is_sent) {
+                truncation.cascades |= how.cascades;
+                truncation.restarts_identity |= how.restarts_identity;
+                truncated.push(route);
+            }
+        }
+        // A commit may write a table, and then drop it, detach it or take it out of the publication.
+        let route = |source: &Source| {
+            within(&timeline.definitions, source).or_else(|| within(span.earlier.as_ref()?, source))
+        };
+        let mut all = Vec::from_iter(span.sources.iter().filter_map(route));
+        let sent = BTreeSet::from_iter(truncated.iter().map(|own| own.named().first_id()));
+        all.retain(|own| !own.source.is_emptied || !sent.contains(&own.named().first_id()));
+        all.sort_by_key(|own| own.table().first_id());
+        let indexes =
+            BTreeMap::from_iter(all.iter().enumerate().map(|(at, own)| (own.table().id, at)));
+        Routes {
+            until: span.until,
+            all,
+            collections: indexes.keys().copied().collect(),
+            indexes,
+            truncated,
+            truncation,
+            is_one_commit: span.earlier.is_some(),
+        }
+    }
+}
+
+impl<'a> Decoder<'a> {
+    /// Prepares to read a slot from `start`, or from its position if that is later. The messages go to `chunks`. Without an
+    /// `encoder`, values cannot be sent in binary.
+    pub fn new(
+        session: &'a Session,
+        slot: &'a OpenSlot,
+        (start, options): (PgLsn, &Options),
+        encoder: Option<BinaryEncoder>,
+        deadline: &'a Deadline,
+        chunks: mpsc::Sender<Chunk>,
+    ) -> Result<Decoder<'a>> {
+        let node = &session.worker().node;
+        let now = node.clock.now();
+        if start.next_commit().0 > now.0 + 1 {
+            let message = format!("requested starting point {start} is ahead of this server");
+            return Err(
+                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                    .with_detail(format!("The server is at {}.", PgLsn::after(now))),
+            );
+        }
+        // Such a client has changes that this server no longer has.
+        if let Some(undone) = node
+            .lineage
+            .undone_at(CommitTs(start.next_commit().0.saturating_sub(1)))
+        {
+            let message =
+                format!("requested starting point {start} is among commits that were undone");
+            let detail = format!(
+                "A restore or an accepted loss has undone the commits after {}.",
+                PgLsn::after(undone.kept)
+            );
+            return Err(
+                Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_detail(detail),
+            );
+        }
+        Ok(Decoder {
+            session,
+            slot,
+            deadline,
+            plugin: match slot.slot.plugin {
+                slot::Plugin::PgOutput => Box::new(PgOutput::new(options, encoder)?),
+                slot::Plugin::Wal2Json => Box::new(Wal2Json::new(options, deadline.account(node))?),
+            },
+            out: Writer {
+                commit_ts: now,
+                committed_us: 0,
+                left: 0,
+                messages: Vec::new(),
+                bytes: 0,
+                values: Values::of(session),
+            },
+            chunks,
+            position: slot.position().commit_ts.max(start.next_commit()),
+            limit: Limit::NONE,
+        })
+    }
+
+    /// All commits that end at or before the result are sent, or not wanted.
+    pub fn position(&self) -> PgLsn {
+        PgLsn::before(self.position)
+    }
+
+    /// Reads up to `limit`. Before a failure, the client gets the commits that came before it.
+    pub fn run(mut self, limit: Limit) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.limit = limit;
+            let read = self.deadline.guard(self.read()).await?;
+            read.and(self.flush(true).await)
+        })
+    }
+
+    fn is_at_limit(&self) -> bool {
+        self.position >= self.limit.before || self.out.messages.len() as u64 >= self.limit.messages
+    }
+
+    async fn read(&mut self) -> Result<()> {
+        let worker = self.session.worker();
+        let (mut known, mut from) = (None::<(Timeline, Routes)>, EventPosition::at(self.position));
+        while !self.is_at_limit() {
+            let changed = worker.catalog.changed();
+            let until = horizon(&worker.node).await.min(self.limit.before);
+            known.take_if(|(own, _)| own.catalog.version() != worker.catalog.version());
+            let (timeline, routes) = match &mut known {
+                Some(known) => known,
+                unknown => unknown.insert(self.load().await?),
+            };
+            if self.position >= routes.until {
+                *routes = Routes::new(timeline, self.position, &*self.plugin);
+                self.plugin.forget_routes();
+            }
+            if self.position < until {
+                from = self
+                    .read_commits(timeline, routes, from, until.min(routes.until))
+                    .await?;
+            }
+            let has_caught_up = self.position >= until;
+            self.flush(has_caught_up).await?;
+            if has_caught_up && !self.is_at_limit() {
+                let request = FeedRequest::Wait {
+                    collections: routes.collections.to_vec(),
+                    from: self.position,
+                };
+                let (events, changed) = (pin!(ask(worker, request)), pin!(changed));
+                let (news, runtime) = (select(events, changed), &*worker.runtime);
+                let waited = runtime::until(runtime, Some(runtime.now_ns() + IDLE_NS), news).await;
+                if let Some(Either::Left((page, _))) = waited {
+                    page?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads the definitions from the position on, and checks the reader's rights again.
+    async fn load(&mut self) -> Result<(Timeline, Routes)> {
+        let mut timeline = Timeline::load(self.session.worker(), self.position).await?;
+        // Afterwards, because the records that a lost slot needs are deleted.
+        self.slot.check_not_lost()?;
+        check_allowed(self.session)?;
+        let routes = Routes::new(&mut timeline, self.position, &*self.plugin);
+        self.plugin.forget_routes();
+        self.out.values = Values::of(self.session);
+        Ok((timeline, routes))
+    }
+
+    async fn page(
+        &self,
+        routes: &Routes,
+        from: EventPosition,
+        until: CommitTs,
+    ) -> Result<FeedPage> {
+        if routes.collections.is_empty() {
+            let (batches, next) = (Vec::new(), EventPosition::at(until));
+            return Ok(FeedPage { batches, next });
+        }
+        let request = FeedRequest::Page {
+            collections: routes.collections.clone(),
+            from,
+            until,
+        };
+        ask(self.session.worker(), request)
+            .await
+            .map_err(|failure| match failure.code() {
+                SqlState::ObjectNotInPrerequisiteState => self.slot.lose(),
+                _ => failure,
+            })
+    }
+
+    /// Returns the change for an event with the index of its route, if it is sent.
+    fn select(
+        &self,
+        timeline: &Timeline,
+        routes: &Routes,
+        event: &WriteEvent,
+    ) -> Result<Option<(usize, Change)>> {
+        let Some(&at) = routes.indexes.get(&event.collection) else {
+            return Ok(None);
+        };
+        let route = &routes.all[at];
+        route.prepare(self.session, timeline)?;
+        let change = self
+            .deadline
+            .cancel
+            .interruptible(|| route.change(event))??;
+        Ok(change.map(|change| (at, change)))
+    }
+
+    /// Reads pages until one leaves no commit open. Returns where the next page begins.
+    async fn read_commits(
+        &mut self,
+        timeline: &Timeline,
+        routes: &Routes,
+        mut from: EventPosition,
+        until: CommitTs,
+    ) -> Result<EventPosition> {
+        let mut open = routes.is_one_commit.then(|| Commit::new(self.position));
+        loop {
+            let page = self.page(routes, from, until).await?;
+            for event in page.batches.iter().flat_map(|batch| &batch.events) {
+                if let Some(whole) = open.take_if(|own| own.commit_ts < event.commit_ts) {
+                    self.send(timeline, routes, whole).await?;
+                    if self.is_at_limit() {
+                        return Ok(EventPosition::at(self.position));
+                    }
+                }
+                if let Some((at, change)) = self.select(timeline, routes, event)? {
+                    let commit = open.get_or_insert_with(|| Commit::new(event.commit_ts));
+                    commit.add(&routes.all, at, change)?;
+                }
+            }
+            from = page.next;
+            if let Some(whole) = open.take_if(|own| own.commit_ts < from.commit_ts) {
+                self.send(timeline, routes, whole).await?;
+            }
+            self.position = open.as_ref().map_or(from.commit_ts, |own| own.commit_ts);
+            if open.is_none() {
+                return Ok(from);
+            }
+            self.flush(false).await?;
+        }
+    }
+
+    /// Writes a commit whose changes were all added. One without changes has no messages.
+    async fn send(
+        &mut self,
+        timeline: &Timeline,
+        routes: &Routes,
+        mut commit: Commit,
+    ) -> Result<()> {
+        let (commit_ts, end) = (commit.commit_ts, CommitTs(commit.commit_ts.0 + 1));
+        let truncated = Vec::from_iter(&routes.truncated);
+        let truncated = truncated.chunks(self.plugin.truncated_together());
+        self.out.left = truncated.len() as u64 + commit.count(&routes.all);
+        if self.out.left == 0 {
+            self.position = end;
+            return Ok(());
+        }
+        for route in &routes.truncated {
+            route.prepare(self.session, timeline)?;
+        }
+        let times = self.session.worker().node.clock.wall_times();
+        (self.out.commit_ts, self.out.committed_us) = (commit_ts, times.unix_us(commit_ts));
+        self.plugin.begin(&mut self.out)?;
+        for tables in truncated {
+            self.plugin
+                .truncate(tables, routes.truncation, &mut self.out)?;
+            self.out.left -= 1;
+        }
+        match commit.take_sorted(&routes.all)? {
+            Some(changes) => {
+                for (at, change) in changes {
+                    self.write(&routes.all[at], &change).await?;
+                }
+            }
+            None => Box::pin(self.write_large(timeline, routes, &commit)).await?,
+        }
+        if self.out.left > 0 {
+            return Err(miscounted());
+        }
+        self.plugin.commit(&mut self.out)?;
+        self.position = end;
+        Ok(())
+    }
+
+    /// Writes the changes of a commit that does not fit in memory.
+    async fn write_large(
+        &mut self,
+        timeline: &Timeline,
+        routes: &Routes,
+        commit: &Commit,
+    ) -> Result<()> {
+        let end = CommitTs(commit.commit_ts.0 + 1);
+        for round in commit.rounds(&routes.all) {
+            let mut from = EventPosition::at(commit.commit_ts);
+            while from.commit_ts < end {
+                let page = self.page(routes, from, end).await?;
+                for event in page.batches.iter().flat_map(|batch| &batch.events) {
+                    let Some((at, change)) = self.select(timeline, routes, event)? else {
+                        continue;
+                    };
+                    for part in commit.parts(&routes.all, at, change)?.into_iter().flatten() {
+                        if part.round(&routes.all[at]) == round {
+                            self.write(&routes.all[at], &part).await?;
+                        }
+                    }
+                }
+                from = page.next;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, route: &Route, change: &Change) -> Result<()> {
+        let left = self.out.left.checked_sub(1).ok_or_else(miscounted)?;
+        let (plugin, out) = (&mut self.plugin, &mut self.out);
+        self.deadline
+            .cancel
+            .interruptible(|| plugin.change(route, change, out))??;
+        self.out.left = left;
+        if self.out.bytes >= CHUNK_BYTES {
+            self.flush(false).await?;
+            self.deadline.yield_now().await?;
+        }
+        Ok(())
+    }
+
+    /// Passes the messages on, with the position. It waits while the client is slow.
+    async fn flush(&mut self, has_caught_up: bool) -> Result<()> {
+        let chunk = Chunk {
+            messages: std::mem::take(&mut self.out.messages),
+            position: self.position(),
+            has_caught_up,
+        };
+        self.out.bytes = 0;
+        self.limit.messages = self
+            .limit
+            .messages
+            .saturating_sub(chunk.messages.len() as u64);
+        self.chunks
+            .send(chunk)
+            .await
+            .map_err(|_| shutdown::terminated())
+    }
+}
+
+fn miscounted() -> Failure {
+    Failure::internal("two readings of a commit have different changes")
+}

@@ -1,0 +1,244 @@
+//! Decides which changes of a table a reader gets, under which name and with which columns, and whether it may (L5).
+//!
+//! A table is checked at its first change. So a table that has none does not stop the slot.
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+use nodedb_bridge::event::{EventOp, WriteEvent};
+use nodedb_bridge::expression::RowTest;
+use nodedb_control::session::Session;
+use nodedb_expr::name::denied;
+use nodedb_expr::publication::Actions;
+use nodedb_transaction::catalog::replication_history::Version;
+use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
+use nodedb_types::row::{self, RowView};
+use nodedb_types::{Collection, Failure, Result, SqlState};
+
+use super::timeline::{Source, Timeline};
+
+pub type EncodedRow = Arc<[u8]>;
+
+/// What a plugin sends of a table.
+pub struct Selection {
+    /// The table under whose name the changes are sent, by its index in the lineage.
+    pub at: usize,
+    /// The positions of the sent columns in that table, or the error for its first change.
+    pub columns: Result<Vec<usize>>,
+    /// A change is sent if any rule selects it.
+    pub rules: Vec<Rule>,
+}
+
+pub struct Rule {
+    pub actions: Actions,
+    /// A condition on the rows, as SQL.
+    pub filter: Option<String>,
+}
+
+/// The way of one collection's changes to the client.
+pub struct Route {
+    pub source: Source,
+    /// The table under whose name the changes are sent, and then those above it.
+    lineage: Vec<Arc<Version>>,
+    selection: Selection,
+    layout: OnceCell<Layout>,
+}
+
+/// The columns of a route, by their positions in its source.
+pub struct Layout {
+    pub columns: Vec<usize>,
+    /// The replica identity. `None` if all sent columns together identify a row.
+    pub identity: Option<Vec<usize>>,
+    /// The compiled filter of each rule.
+    filters: Vec<Option<Arc<dyn RowTest>>>,
+}
+
+#[derive(Clone)]
+pub enum Change {
+    Insert(EncodedRow),
+    Delete(EncodedRow),
+    Update { old: EncodedRow, new: EncodedRow },
+}
+
+impl Route {
+    pub fn new(source: Source, mut lineage: Vec<Arc<Version>>, selection: Selection) -> Route {
+        Route {
+            source,
+            lineage: lineage.split_off(selection.at),
+            selection,
+            layout: OnceCell::new(),
+        }
+    }
+
+    /// The table under whose name the changes are sent.
+    pub fn named(&self) -> &Arc<Collection> {
+        &self.lineage[0].table
+    }
+
+    /// The definition by which the rows are encoded.
+    pub fn table(&self) -> &Arc<Collection> {
+        &self.source.version.table
+    }
+
+    pub fn sends(&self, action: impl Fn(Actions) -> bool) -> bool {
+        self.selection.rules.iter().any(|own| action(own.actions))
+    }
+
+    /// Returns the layout of a route that [`Route::prepare`] has accepted.
+    pub fn layout(&self) -> &Layout {
+        self.layout.get().expect("the route is prepared")
+    }
+
+    /// Checks the reader's privileges, and compiles the filters. Fails with 42501.
+    pub fn prepare(&self, session: &Session, timeline: &Timeline) -> Result<()> {
+        if self.layout.get().is_some() {
+            return Ok(());
+        }
+        let (named, sent) = (self.named(), self.selection.columns.clone()?);
+        // A partition has the columns of the tables above it, perhaps at other positions.
+        let own = |at: &usize| match self.selection.at {
+            0 => Some(*at),
+            _ => self.table().column(&named.columns[*at].name),
+        };
+        let filtered = || {
+            let name = named.name.clone();
+            Arc::new(Collection {
+                name,
+                ..Collection::clone(self.table())
+            })
+        };
+        let (mut filters, mut read) = (Vec::new(), sent.clone());
+        for rule in &self.selection.rules {
+            let compile =
+                |text| nodedb_types::budget::scope(|| session.stream_filter(&filtered(), text));
+            let filter = rule.filter.as_deref().map(compile).transpose()?;
+            let tested = filter.iter().flat_map(|own| own.columns());
+            read.extend(tested.filter_map(|at| named.column(&self.table().columns[*at].name)));
+            filters.push(filter);
+        }
+        self.check_readable(&session.who(), timeline, &read)?;
+        // PostgreSQL refuses updates of a table without an identity that is sent. Here the event has the whole old row.
+        let identity = self.lineage[0].identity.as_ref();
+        let identity = identity.filter(|all| all.iter().all(|at| sent.contains(at)));
+        self.layout.get_or_init(|| Layout {
+            columns: sent.iter().filter_map(own).collect(),
+            identity: identity.and_then(|all| all.iter().map(own).collect()),
+            filters,
+        });
+        Ok(())
+    }
+
+    /// Fails unless a query could show the role these columns of all rows, through the table or one above it. The present
+    /// privileges count. For a dropped table or column the last ones do.
+    fn check_readable(&self, who: &Authority, timeline: &Timeline, read: &[usize]) -> Result<()> {
+        let check = |then: &Collection, columns: Option<&[usize]>| {
+            let table = timeline
+                .newest
+                .get(&then.first_id())
+                .map_or(then, |own| &**own);
+            let (name, access) = (&table.name, &table.access);
+            let schema = timeline.catalog.schema(name.schema());
+            let uses = |of: &nodedb_types::access::Access| {
+                of.allows(ObjectKind::Schema, who).has(Privilege::Usage)
+            };
+            if schema.is_some_and(|own| !uses(&own.access)) {
+                return Err(denied("schema", name.schema()));
+            }
+            let is_dropped = |at: &&usize| table.columns.get(**at).is_none_or(|own| own.is_hidden);
+            let may_read = |at: &usize| {
+                let of = if is_dropped(&at) {
+                    &then.access
+                } else {
+                    access
+                };
+                of.allows_part(Part::Column(*at), who)
+                    .has(Privilege::Select)
+            };
+            if !access.allows(ObjectKind::Table, who).has(Privilege::Select)
+                && !columns.is_some_and(|all| !all.is_empty() && all.iter().all(may_read))
+            {
+                return Err(denied("table", name));
+            }
+            let all = Vec::from_iter(then.shown().map(|(at, _)| at));
+            let mut dropped = all.iter().filter(is_dropped);
+            if table.policies.hold_for(access, who)
+                || table.masks_any(who)
+                || dropped.any(|at| then.masks_column(*at, who))
+            {
+                let message = format!("permission denied to replicate table {name}");
+                return Err(Failure::new(SqlState::InsufficientPrivilege, message)
+                    .with_detail("Row policies or masks of the table apply to the role.")
+                    .with_hint("Give the role BYPASSRLS, and the privilege UNMASK."));
+            }
+            Ok(())
+        };
+        let mut above = self.lineage[1..].iter();
+        match check(self.named(), Some(read)) {
+            Err(_) if above.any(|own| check(&own.table, None).is_ok()) => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// Converts an event of a prepared route. Returns `None` if no rule selects it.
+    pub fn change(&self, event: &WriteEvent) -> Result<Option<Change>> {
+        let whole = |given: &EncodedRow| match &self.table().added {
+            Some(added) if let Cow::Owned(longer) = row::extended(given, added) => longer.into(),
+            _ => given.clone(),
+        };
+        let (old, new) = (
+            event.before.as_ref().map(whole),
+            event.after.as_ref().map(whole),
+        );
+        Ok(match (old, new) {
+            (None, Some(new)) if event.op == EventOp::Insert => self
+                .selects(|own| own.insert, &new)?
+                .then_some(Change::Insert(new)),
+            (Some(old), None) => self
+                .selects(|own| own.delete, &old)?
+                .then_some(Change::Delete(old)),
+            (Some(old), Some(new)) => {
+                let selects = |row| self.selects(|own| own.update, row);
+                match (selects(&old)?, selects(&new)?) {
+                    (true, true) => Some(Change::Update { old, new }),
+                    (true, false) => Some(Change::Delete(old)),
+                    (false, true) => Some(Change::Insert(new)),
+                    (false, false) => None,
+                }
+            }
+            (None, _) => return Err(Failure::internal("an event without its old row")),
+        })
+    }
+
+    fn selects(&self, action: fn(Actions) -> bool, row: &EncodedRow) -> Result<bool> {
+        for (rule, filter) in self.selection.rules.iter().zip(&self.layout().filters) {
+            if action(rule.actions) && filter.as_ref().map_or(Ok(true), |own| own.holds(row))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a change is an update of a column that a unique index or an exclusion constraint reads.
+    pub fn moves_unique(&self, change: &Change) -> Result<bool> {
+        match change {
+            Change::Update { old, new } => differ(old, new, &self.source.version.unique),
+            Change::Insert(_) | Change::Delete(_) => Ok(false),
+        }
+    }
+}
+
+/// Whether two encoded rows differ in any of these columns.
+pub fn differ<'c>(
+    old: &[u8],
+    new: &[u8],
+    columns: impl IntoIterator<Item = &'c usize>,
+) -> Result<bool> {
+    let (old, new) = (RowView::new(old)?, RowView::new(new)?);
+    for at in columns {
+        if old.column_bytes(*at)? != new.column_bytes(*at)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

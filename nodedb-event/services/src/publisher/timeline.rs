@@ -1,0 +1,203 @@
+//! The tables and publications of a database at each commit from some position on.
+//!
+//! It undoes the records of `sys.replication_history` from the present catalog, and then replays them. Schema changes
+//! divide time into *spans*: each is one commit with schema changes, or the commits between two such.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use nodedb_expr::publication::Publication;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::replication_history::{Record, Truncation, Version};
+use nodedb_transaction::catalog::stream_history::ANY_STREAM;
+use nodedb_transaction::catalog::system::{REPLICATION_HISTORY, integer};
+use nodedb_transaction::node::{Node, Worker};
+use nodedb_transaction::persist::store;
+use nodedb_types::{Collection, CollectionId, CommitTs, Result, Value};
+
+/// The definitions at one time. Tables are listed by their first ids.
+#[derive(Clone, Default)]
+pub struct Definitions {
+    pub tables: BTreeMap<CollectionId, Arc<Version>>,
+    pub publications: BTreeMap<CollectionId, Arc<Publication>>,
+}
+
+pub struct Timeline {
+    /// The catalog from which it was made.
+    pub catalog: Arc<Snapshot>,
+    /// The definitions at the end of the span that [`Timeline::advance`] has returned last.
+    pub definitions: Definitions,
+    /// The present definition of each table, or its last one.
+    pub newest: BTreeMap<CollectionId, Arc<Collection>>,
+    /// The changes to come. Unlike a stored record, each has the object as it is *after* the change.
+    changes: VecDeque<(CommitTs, CollectionId, Record)>,
+}
+
+pub struct Span {
+    /// The first commit after it.
+    pub until: CommitTs,
+    /// The collections that can have events.
+    pub sources: Vec<Source>,
+    pub truncated: BTreeMap<CollectionId, Truncation>,
+    /// For a commit with schema changes, the definitions before it.
+    pub earlier: Option<Definitions>,
+}
+
+/// A collection with the rows of a table.
+#[derive(Clone)]
+pub struct Source {
+    pub version: Arc<Version>,
+    /// How often the commit has replaced the table's collection since this one. Writes to older ones came first.
+    pub age: usize,
+    /// Whether the commit has truncated the table after its writes to this collection.
+    pub is_emptied: bool,
+}
+
+/// Returns a commit before which the published catalogs have all schema changes.
+pub async fn horizon(node: &Node) -> CommitTs {
+    let now = node.clock.now();
+    node.stream_commits.published(ANY_STREAM, now).await;
+    CommitTs(now.0 + 1)
+}
+
+impl Definitions {
+    /// Sets an object to what `record` has, and returns what it was.
+    fn exchange(&mut self, object: CollectionId, record: Record) -> Record {
+        match record {
+            Record::Table(Some(own)) => Record::Table(self.tables.insert(object, own)),
+            Record::Table(None) => Record::Table(self.tables.remove(&object)),
+            Record::Publication(Some(own)) => {
+                Record::Publication(self.publications.insert(object, own))
+            }
+            Record::Publication(None) => Record::Publication(self.publications.remove(&object)),
+            Record::Truncated(_) => record,
+        }
+    }
+
+    /// Returns a table, and then the partitioned tables above it.
+    pub fn lineage(&self, table: &Arc<Version>) -> Vec<Arc<Version>> {
+        let parent = |own: &Arc<Version>| {
+            let parent = own.table.properties.partition.as_ref()?.parent;
+            self.tables.get(&parent).cloned()
+        };
+        std::iter::successors(Some(table.clone()), parent).collect()
+    }
+}
+
+impl Timeline {
+    /// Loads the timeline from the commit `from` on. It is right up to a [`horizon`] that was taken before, and up to later
+    /// ones while the catalog keeps its version.
+    pub async fn load(worker: &Worker, from: CommitTs) -> Result<Timeline> {
+        // In this order, so that every change in the catalog has its records.
+        let catalog = worker.catalog.load();
+        let rows = store::read_with_commits(worker, REPLICATION_HISTORY, None, usize::MAX).await?;
+        let (database, mut records) = (Value::Int8(worker.database().0.into()), Vec::new());
+        for mut row in rows.into_iter().filter(|row| row[1] == database) {
+            let commit_ts = CommitTs(integer(&row.pop().unwrap_or(Value::Null))?.cast_unsigned());
+            if commit_ts >= from {
+                records.push(((commit_ts, integer(&row[0])?), Record::read(&row)?));
+                tokio::task::coop::consume_budget().await;
+            }
+        }
+        records.sort_by_key(|(order, _)| *order);
+        let (mut definitions, mut newest) = (Definitions::default(), BTreeMap::new());
+        for table in catalog.all_collections() {
+            newest.insert(table.first_id(), table.clone());
+            let version = Version::of(&catalog, table).map(Arc::new);
+            definitions.exchange(table.first_id(), Record::Table(version));
+        }
+        let publications = catalog.all_publications().map(|own| (own.id, own.clone()));
+        definitions.publications.extend(publications);
+        let mut changes = VecDeque::new();
+        for ((commit_ts, _), (object, record)) in records.into_iter().rev() {
+            if let Record::Table(Some(own)) = &record {
+                newest.entry(object).or_insert_with(|| own.table.clone());
+            }
+            changes.push_front((commit_ts, object, definitions.exchange(object, record)));
+        }
+        Ok(Timeline {
+            catalog,
+            definitions,
+            newest,
+            changes,
+        })
+    }
+
+    /// Returns the span from the commit `from` on. That must be where the timeline begins, or where the last span ends.
+    pub fn advance(&mut self, from: CommitTs) -> Span {
+        let next = self.changes.front().map_or(CommitTs(u64::MAX), |own| own.0);
+        assert!(next >= from, "no schema change is skipped");
+        let mut span = Span {
+            until: next,
+            sources: Vec::new(),
+            truncated: BTreeMap::new(),
+            earlier: None,
+        };
+        if next == from {
+            (span.until, span.earlier) = (CommitTs(from.0 + 1), Some(self.definitions.clone()));
+            self.replay(from, &mut span);
+        }
+        let present = self.definitions.tables.values().map(|version| Source {
+            version: version.clone(),
+            age: 0,
+            is_emptied: false,
+        });
+        span.sources.extend(present);
+        span.sources
+            .retain(|own| !own.version.table.is_partitioned());
+        span
+    }
+
+    /// Applies the changes of one commit, and adds the collections that it has replaced or dropped to `span`.
+    fn replay(&mut self, commit_ts: CommitTs, span: &mut Span) {
+        // For each table: its earlier collections, and how many of them a `TRUNCATE` has followed.
+        let mut replaced = BTreeMap::<CollectionId, (Vec<Arc<Version>>, usize)>::new();
+        let count = self.changes.partition_point(|own| own.0 == commit_ts);
+        for (_, object, record) in self.changes.drain(..count) {
+            match self.definitions.exchange(object, record) {
+                Record::Truncated(how) => {
+                    let (earlier, emptied) = replaced.entry(object).or_default();
+                    *emptied = earlier.len() + 1;
+                    let all = span.truncated.entry(object).or_default();
+                    all.cascades |= how.cascades;
+                    all.restarts_identity |= how.restarts_identity;
+                }
+                Record::Table(Some(old)) => {
+                    let new = self.definitions.tables.get(&object);
+                    if new.is_none_or(|new| new.table.id != old.table.id) {
+                        replaced.entry(object).or_default().0.push(old);
+                    }
+                }
+                Record::Table(None) | Record::Publication(_) => {}
+            }
+        }
+        for (object, (earlier, emptied)) in replaced {
+            let last = self.definitions.tables.get(&object);
+            for (at, old) in earlier.iter().enumerate() {
+                // A table that was unlogged in between has kept its collection.
+                if last.is_none_or(|last| last.table.id != old.table.id) {
+                    span.sources.push(Source {
+                        version: last.map_or_else(|| old.clone(), |last| renamed(old, last)),
+                        age: earlier.len() - at,
+                        is_emptied: at < emptied,
+                    });
+                }
+            }
+        }
+    }
+}
+
+/// Gives a replaced collection the names that its table has at the end of the commit. The publications then use those.
+fn renamed(old: &Version, last: &Version) -> Arc<Version> {
+    let mut table = Collection::clone(&old.table);
+    table.name = last.table.name.clone();
+    for (column, new) in table.columns.iter_mut().zip(&last.table.columns) {
+        if !column.is_hidden && !new.is_hidden {
+            column.name.clone_from(&new.name);
+        }
+    }
+    Arc::new(Version {
+        table: Arc::new(table),
+        ..old.clone()
+    })
+}
