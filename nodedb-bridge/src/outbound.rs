@@ -1,8 +1,10 @@
-//! Requests to other servers, as webhooks and models need them. `nodedb-protocol` implements these traits.
+//! Requests to other servers, as webhooks, models and subscriptions need them. `nodedb-protocol` implements these traits.
 
 use std::time::Duration;
 
+use bytes::BytesMut;
 use futures::future::LocalBoxFuture;
+use nodedb_types::replication::connection::{Address, ConnectionString};
 use nodedb_types::{Failure, Result, SqlState};
 
 pub trait Outbound: Send + Sync {
@@ -15,6 +17,38 @@ pub trait Outbound: Send + Sync {
     /// Creates an HTTP client that may connect to this URL's host even if the host has a private address. Fails with 22023
     /// for a malformed URL.
     fn trusting_client(&self, url: &str) -> Result<Box<dyn Client>>;
+
+    /// Opens a byte stream to a server that speaks PostgreSQL's protocol, with the TLS that `options` asks for. The caller
+    /// logs in. Fails with 42501 if the address is not allowed, and else with 08006. There is no timeout.
+    fn connect<'a>(
+        &'a self,
+        address: &'a Address,
+        options: &'a ConnectionString,
+    ) -> LocalBoxFuture<'a, Result<ByteStream>>;
+}
+
+/// The two directions of a connection, which can be used at the same time. Dropping both closes it.
+pub struct ByteStream {
+    pub incoming: Box<dyn Incoming>,
+    pub outgoing: Box<dyn Outgoing>,
+    /// The hash of the server's TLS certificate, for channel binding.
+    pub certificate_hash: Option<Vec<u8>>,
+}
+
+pub trait Incoming {
+    /// Appends at least one byte to `buffer`. Fails with 08006 if the connection has ended. Dropping the future loses nothing.
+    fn read<'a>(&'a mut self, buffer: &'a mut BytesMut) -> LocalBoxFuture<'a, Result<()>>;
+}
+
+pub trait Outgoing {
+    /// Sends all of `bytes`. Fails with 08006 if the connection has ended.
+    fn write<'a>(&'a mut self, bytes: &'a [u8]) -> LocalBoxFuture<'a, Result<()>>;
+}
+
+/// Creates the 08006 error for a connection to a publisher that cannot be made, or has ended.
+pub fn disconnected(cause: impl std::fmt::Display) -> Failure {
+    let message = format!("the connection to the publisher has failed: {cause}");
+    Failure::new(SqlState::ConnectionFailure, message)
 }
 
 /// An HTTP client that sends one request at a time and reuses its connection.

@@ -52,6 +52,11 @@ pub fn writes_wrong_bounds() -> bool {
     is_planted("wrong_upper_bound")
 }
 
+/// Whether the test fault `confirm_before_commit` is active. A subscription then confirms a position before it has committed.
+pub fn confirms_before_commit() -> bool {
+    is_planted("confirm_before_commit")
+}
+
 /// Returns a fake processor count if the test fault `eight_processors` is active.
 pub fn processors() -> Option<u16> {
     is_planted("eight_processors").then_some(8)

@@ -25,6 +25,7 @@ pub mod name;
 pub mod notice;
 pub mod numeric;
 pub mod quote;
+pub mod replication;
 pub mod role;
 pub mod role_budget;
 pub mod schema;

@@ -259,6 +259,8 @@ impl Exchange {
 pub struct Proof {
     password: String,
     first: String,
+    /// The hash of the server's TLS certificate, if the exchange is bound to it.
+    certificate: Option<Vec<u8>>,
 }
 
 impl Proof {
@@ -266,12 +268,27 @@ impl Proof {
         Proof {
             password: password.to_owned(),
             first: format!("n=,r={}", STANDARD.encode(nonce)),
+            certificate: None,
+        }
+    }
+
+    /// Binds the exchange to the hash of the server's TLS certificate, for [`BOUND_MECHANISM`].
+    #[must_use]
+    pub fn bound_to(mut self, certificate: Option<Vec<u8>>) -> Proof {
+        self.certificate = certificate;
+        self
+    }
+
+    fn header(&self) -> &'static str {
+        match self.certificate {
+            Some(_) => "p=tls-server-end-point,,",
+            None => "n,,",
         }
     }
 
     /// The client's first SCRAM message.
     pub fn first(&self) -> String {
-        format!("n,,{}", self.first)
+        format!("{}{}", self.header(), self.first)
     }
 
     /// Answers the server's SCRAM challenge. Returns `(message to send, expected reply)`. The caller must compare the
@@ -290,7 +307,9 @@ impl Proof {
         let salted = salted(&self.password, &salt, iterations);
         let mut client_key = authenticated(&salted, b"Client Key");
         let stored_key = Sha256::digest(client_key);
-        let message = format!("c={},r={nonce}", STANDARD.encode("n,,"));
+        let certificate = self.certificate.as_deref().unwrap_or_default();
+        let binding = STANDARD.encode([self.header().as_bytes(), certificate].concat());
+        let message = format!("c={binding},r={nonce}");
         let whole = format!("{},{challenge},{message}", self.first);
         let signature = authenticated(&stored_key, whole.as_bytes());
         client_key
@@ -344,6 +363,19 @@ mod tests {
             let (last, expected) = proof.answer(exchange.challenge()).expect("an answer");
             let answer = exchange.finish(&last).expect("a last message");
             assert_eq!(answer, is_right.then_some(expected));
+        }
+    }
+
+    #[test]
+    fn a_bound_proof_fits_only_its_certificate() {
+        let verifier = Verifier::new("word", [7; SALT_BYTES]);
+        let proof = Proof::new("word", [1; NONCE_BYTES]).bound_to(Some(b"own".to_vec()));
+        for (certificate, fits) in [(&b"own"[..], true), (&b"other"[..], false)] {
+            let nonce = [2; NONCE_BYTES];
+            let begun = Exchange::begin(&proof.first(), verifier.clone(), nonce, Some(certificate));
+            let exchange = begun.expect("a first message");
+            let (last, expected) = proof.answer(exchange.challenge()).expect("an answer");
+            assert_eq!(exchange.finish(&last) == Ok(Some(expected)), fits);
         }
     }
 

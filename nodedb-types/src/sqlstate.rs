@@ -32,6 +32,7 @@ states! {
     Warning = "01000", "a warning";
     PrivilegeNotGranted = "01007", "a warning: no privileges were granted";
     PrivilegeNotRevoked = "01006", "a warning: no privileges were revoked";
+    ConnectionFailure = "08006", "the connection to a publisher has failed";
     ProtocolViolation = "08P01", "a message broke the protocol";
     FeatureNotSupported = "0A000", "not supported yet";
     InvalidGrantor = "0L000", "the role cannot grant that privilege";

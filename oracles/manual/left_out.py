@@ -16,7 +16,6 @@ FEATURES = {
     + "(language|transform|access method|conversion)",
     "operators and their classes": OBJECT + "operator",
     "prepared transactions": r"^(prepare transaction|(commit|rollback) prepared)",
-    "logical replication": OBJECT + "(publication|subscription)",
     "event triggers": r"event.trigger",
     "casts": OBJECT + "cast",
     "base and range types": r"^create type \S+( as range| \(|$)|^alter type \S+ set \(",

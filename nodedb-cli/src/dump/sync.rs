@@ -17,7 +17,8 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
     }
     for subscription in ask(
         client,
-        "SELECT name FROM pg_catalog.ndb_subscriptions ORDER BY 1",
+        "SELECT name FROM pg_catalog.ndb_subscriptions \
+         UNION SELECT subname::text FROM pg_catalog.pg_subscription ORDER BY 1",
     )
     .await?
     {

@@ -61,6 +61,7 @@ mod size;
 mod sorted_builds;
 mod stop;
 mod streams;
+mod subscription;
 mod sums;
 mod sync;
 mod terminal;

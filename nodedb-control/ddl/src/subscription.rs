@@ -1,6 +1,7 @@
-//! `CREATE SUBSCRIPTION`, `ALTER SUBSCRIPTION` and `DROP SUBSCRIPTION`. `nodedb_services::sync` does the work.
+//! `CREATE SUBSCRIPTION`, `ALTER SUBSCRIPTION` and `DROP SUBSCRIPTION`. Those of logical replication go on in
+//! `object::subscription`. The others are for offline sync, and `nodedb_services::sync` does their work.
 //!
-//! As in PostgreSQL, they are for superusers. So the server may be at any address, also a private one.
+//! As in PostgreSQL, they are for superusers. So the server of offline sync may be at any address, also a private one.
 
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::{fold, ident};
@@ -31,8 +32,25 @@ pub async fn run(
         ));
     }
     let name = fold(&statement.name)?;
-    ddl.take(locks::routine_name(&RelationName::new(KIND, &name)), stop)
-        .await?;
+    match &statement.action {
+        Action::Create { .. } | Action::Follow { .. } => reserve(ddl, &name, stop).await?,
+        _ => lock_name(ddl, &name, stop).await?,
+    }
+    if let Action::Follow {
+        connection,
+        publications,
+        options,
+    } = &statement.action
+    {
+        let source = (&**connection, &publications[..]);
+        return object::subscription::create(ddl, &name, source, options, stop).await;
+    }
+    if ddl.catalog().subscription(&name).is_some() {
+        if let Action::Rename(to) = &statement.action {
+            reserve(ddl, &fold(to)?, stop).await?;
+        }
+        return object::subscription::change(ddl, &name, &statement.action, stop).await;
+    }
     let next_table = |done: &[RelationName]| {
         let catalog = ddl.catalog();
         let mut all = catalog
@@ -41,10 +59,7 @@ pub async fn run(
         all.next().map(|(table, _)| table.name.clone())
     };
     let connection = match (&statement.action, next_table(&[])) {
-        (Action::Create { .. }, Some(_)) => {
-            return Err(duplicate(SqlState::DuplicateObject, KIND, &name));
-        }
-        (Action::Create { connection, tables }, None) => {
+        (Action::Create { connection, tables }, _) => {
             create(ddl, &name, checked(ddl, connection)?, tables, stop).await?;
             return Ok(Outcome::Done);
         }
@@ -57,7 +72,11 @@ pub async fn run(
             );
         }
         (Action::Connect(connection), _) => Some(checked(ddl, connection)?),
-        _ => None,
+        (Action::Enable(_) | Action::Drop { .. }, _) => None,
+        _ => {
+            let what = "this form of ALTER SUBSCRIPTION for a subscription of offline sync";
+            return Err(Failure::unsupported(what));
+        }
     };
     let mut done = Vec::new();
     while let Some(table) = next_table(&done) {
@@ -74,6 +93,22 @@ pub async fn run(
         done.push(table);
     }
     Ok(Outcome::Done)
+}
+
+async fn lock_name(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> {
+    let lock = locks::routine_name(&RelationName::new(KIND, name));
+    ddl.take(lock, stop).await
+}
+
+/// Locks a name. Fails with 42710 if a subscription of either kind has it.
+async fn reserve(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> {
+    lock_name(ddl, name, stop).await?;
+    let catalog = ddl.catalog();
+    let is_synced = catalog.all_subscribed().any(|(_, own)| own.name == name);
+    if is_synced || catalog.subscription(name).is_some() {
+        return Err(duplicate(SqlState::DuplicateObject, KIND, name));
+    }
+    Ok(())
 }
 
 fn checked(ddl: &DdlContext, text: &str) -> Result<Connection> {

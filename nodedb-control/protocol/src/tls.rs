@@ -125,11 +125,7 @@ impl Tls {
     /// Returns the certificate's hash for channel binding (RFC 5929). It uses the hash function of the certificate's
     /// signature, but at least SHA-256. `None` if that function is unknown.
     pub(super) fn certificate_hash(&self) -> Option<Vec<u8>> {
-        let current = self.certificate.current();
-        let certificate = current.cert.first()?.as_ref();
-        let has = |id: &[u8]| certificate.windows(id.len()).any(|place| place == id);
-        let signed = SIGNATURES.iter().find(|(id, _)| has(id));
-        signed.map(|(_, function)| digest(function, certificate).as_ref().to_vec())
+        binding_hash(self.certificate.current().cert.first()?)
     }
 
     pub(super) fn acceptor(&self, protocol: Protocol) -> &TlsAcceptor {
@@ -141,6 +137,13 @@ impl Tls {
             Protocol::Points => &self.points,
         }
     }
+}
+
+/// Computes [`Tls::certificate_hash`] for any certificate.
+pub(crate) fn binding_hash(certificate: &[u8]) -> Option<Vec<u8>> {
+    let has = |id: &[u8]| certificate.windows(id.len()).any(|place| place == id);
+    let signed = SIGNATURES.iter().find(|(id, _)| has(id));
+    signed.map(|(_, function)| digest(function, certificate).as_ref().to_vec())
 }
 
 /// The cryptography of the crate `ring`. It is named here because other crates of the process may bring

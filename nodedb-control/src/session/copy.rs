@@ -470,6 +470,11 @@ impl CopyIn {
         self.columns.positions.len()
     }
 
+    /// Whether all rows stay in memory until the end of the input, which limits their size.
+    pub fn holds_all_rows(&self) -> bool {
+        self.is_held
+    }
+
     /// Whether the rows come in the binary format.
     pub fn is_binary(&self) -> bool {
         self.columns.options.dialect.is_none()

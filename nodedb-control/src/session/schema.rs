@@ -10,6 +10,7 @@ use nodedb_ddl::change::{self, DdlContext, Outcome};
 use nodedb_ddl::lake::iceberg;
 use nodedb_ddl::object::extension::member;
 use nodedb_ddl::object::extension::script::{self, Script, Step};
+use nodedb_ddl::object::subscription::changes_slot;
 use nodedb_ddl::stop::{self, Stop};
 use nodedb_ddl::table::{create, materialized, rewrite};
 use nodedb_ddl::{attempt, consumer, quota, statement};
@@ -200,6 +201,9 @@ impl Session {
             && self.settings.get("default_shards")? == "1"
         {
             nodedb_ddl::table::sharding::default_to_one_shard(table);
+        }
+        if let Some(what) = changes_slot(&statement, &self.catalog())? {
+            self.check_alone(what)?;
         }
         let acts_at_commit =
             matches!(&statement, SchemaStatement::CreateTable(table) if table.at_commit.is_some());

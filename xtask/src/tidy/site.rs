@@ -8,7 +8,7 @@ const SUMMARY: &str = "docs/SUMMARY.md";
 /// The generated page whose table begins each row with a code.
 const SQLSTATES: &str = "docs/reference/sqlstates.md";
 /// The codes that only client libraries report.
-const CLIENT_CODES: [&str; 2] = ["08003", "08006"];
+const CLIENT_CODES: [&str; 1] = ["08003"];
 /// Words that do not name an error, so a code in parentheses cannot follow them.
 const NOT_NAMES: [&str; 5] = ["with", "get", "gets", "SQLSTATE", "|"];
 

@@ -23,6 +23,9 @@ pub struct PlanInputs {
     pub row_security: bool,
     /// Whether `session_replication_role` is `replica`. Foreign keys and ordinary triggers are off then.
     pub is_replica: bool,
+    /// Whether the session applies the changes of a subscription. It may update identity columns, and a role can write only
+    /// the tables that it owns.
+    pub is_subscriber: bool,
     /// The setting `system_time`: the timestamp or commit number as of which the session reads system-versioned tables.
     /// `None` if it is not set.
     pub system_time: Option<Arc<str>>,
@@ -48,6 +51,7 @@ impl Default for PlanInputs {
             path: Arc::default(),
             row_security: true,
             is_replica: false,
+            is_subscriber: false,
             system_time: None,
             is_restricted: false,
             is_in_definition: false,

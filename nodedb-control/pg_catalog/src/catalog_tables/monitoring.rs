@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use nodedb_expr::catalog::{Catalog, StateView};
+use nodedb_expr::catalog::{Catalog, StateView, SubscriptionView};
 use nodedb_expr::extension::STAT_STATEMENTS;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_types::Value;
@@ -33,6 +33,21 @@ pub(super) static TABLES: &[Table] = &[
     }),
     named("pg_timezone_abbrevs", abbreviations),
     named("pg_timezone_names", time_zones),
+    named("pg_subscription", |snapshot| {
+        subscriptions(snapshot, SubscriptionView::Definitions)
+    }),
+    named("pg_subscription_rel", |snapshot| {
+        subscriptions(snapshot, SubscriptionView::Tables)
+    }),
+    named("pg_stat_subscription", |snapshot| {
+        subscriptions(snapshot, SubscriptionView::Workers)
+    }),
+    named("pg_stat_subscription_stats", |snapshot| {
+        subscriptions(snapshot, SubscriptionView::Errors)
+    }),
+    named("ndb_subscription_status", |snapshot| {
+        subscriptions(snapshot, SubscriptionView::Status)
+    }),
 ];
 
 static OF_EXTENSION: LazyLock<Vec<Layout>> = LazyLock::new(|| {
@@ -70,6 +85,10 @@ pub fn is_secret(name: &str) -> bool {
 
 pub(super) fn state(snapshot: &Snapshot, view: StateView) -> Vec<Row> {
     snapshot.catalog.state(view, snapshot.session.process_id)
+}
+
+fn subscriptions(snapshot: &Snapshot, view: SubscriptionView) -> Vec<Row> {
+    state(snapshot, StateView::Subscriptions(view))
 }
 
 fn verifier(role: &Role) -> Value {

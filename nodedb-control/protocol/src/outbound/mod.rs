@@ -2,9 +2,10 @@
 //!
 //! A host name is resolved once for each connection, and the address that was checked is the one that is used. Redirects
 //! are not followed, and only [`Http::through_proxy`] uses a proxy.
-//! An error never quotes the URL's path or the receiver's answer.
+//! An error never quotes the URL's path or the receiver's answer. `postgres` has the connections of subscriptions.
 
 mod allow;
+mod postgres;
 
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
@@ -18,8 +19,9 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_TYPE, HOST, LOCATION, RETRY_AFTER, USER_AGENT};
 use hyper::{Method, Uri};
 use hyper_util::rt::TokioIo;
-use nodedb_bridge::outbound::{Answer, Client, Outbound, Request, broken, undelivered};
+use nodedb_bridge::outbound::{Answer, ByteStream, Client, Outbound, Request, broken, undelivered};
 use nodedb_bridge::reloadable::Reloadable;
+use nodedb_types::replication::connection::{Address, ConnectionString};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -129,12 +131,12 @@ impl Target {
             is_https,
         })
     }
+}
 
-    fn refused(&self) -> Failure {
-        let message = format!("the address of \"{}\" is not public", self.host);
-        Failure::new(SqlState::InsufficientPrivilege, message)
-            .with_hint("Start the server with --outbound-allow to permit it.")
-    }
+fn refused(host: &str) -> Failure {
+    let message = format!("the address of \"{host}\" is not public");
+    Failure::new(SqlState::InsufficientPrivilege, message)
+        .with_hint("Start the server with --outbound-allow to permit it.")
 }
 
 impl Outbound for Http {
@@ -142,7 +144,7 @@ impl Outbound for Http {
         let target = Target::parse(url)?;
         match target.host.parse::<IpAddr>() {
             Ok(address) if !self.0.allowed.get().allows(&target.host, address) => {
-                Err(target.refused())
+                Err(refused(&target.host))
             }
             _ => Ok(()),
         }
@@ -150,6 +152,14 @@ impl Outbound for Http {
 
     fn trusting_client(&self, url: &str) -> Result<Box<dyn Client>> {
         Http::trusting(url).map(|http| http.client())
+    }
+
+    fn connect<'a>(
+        &'a self,
+        address: &'a Address,
+        options: &'a ConnectionString,
+    ) -> LocalBoxFuture<'a, Result<ByteStream>> {
+        Box::pin(postgres::connect(&self.0, address, options))
     }
 
     fn client(&self) -> Box<dyn Client> {
@@ -299,8 +309,8 @@ fn pause(value: &str) -> Option<Duration> {
 impl Shared {
     async fn connect(&self, target: &Target, url: &str) -> Result<Connection> {
         let socket = match &self.proxy {
-            Some(proxy) => tunnel(self.socket(proxy).await?, target).await?,
-            None => self.socket(target).await?,
+            Some(proxy) => tunnel(self.socket(&proxy.host, proxy.port).await?, target).await?,
+            None => self.socket(&target.host, target.port).await?,
         };
         if !target.is_https {
             return begin(socket, url).await;
@@ -318,15 +328,14 @@ impl Shared {
         .await
     }
 
-    async fn socket(&self, target: &Target) -> Result<TcpStream> {
-        let host = &*target.host;
-        let resolved = tokio::net::lookup_host((host, target.port)).await;
+    async fn socket(&self, host: &str, port: u16) -> Result<TcpStream> {
+        let resolved = tokio::net::lookup_host((host, port)).await;
         let resolved = resolved
             .map_err(|_| undelivered(format!("could not resolve the host name \"{host}\"")))?;
         let addresses: Vec<SocketAddr> = resolved
             .filter(|address| self.allowed.get().allows(host, address.ip()))
             .collect();
-        let (last, others) = addresses.split_last().ok_or_else(|| target.refused())?;
+        let (last, others) = addresses.split_last().ok_or_else(|| refused(host))?;
         for address in others {
             // reason: an address that drops packets must not keep the others from being tried.
             if let Ok(Ok(socket)) = tokio::time::timeout(ADDRESS_WAIT, connect(address)).await {

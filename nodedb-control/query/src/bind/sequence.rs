@@ -180,14 +180,18 @@ pub(super) fn inserted_columns(
     .collect()
 }
 
-/// Fails if an `UPDATE` sets a `GENERATED ALWAYS` column to anything other than `DEFAULT`.
+/// Fails if an `UPDATE` sets a `GENERATED ALWAYS` column to anything other than `DEFAULT`. A subscription may set an identity
+/// column, because the publisher has drawn its values.
 pub(super) fn check_updatable(
+    binder: &Binder<'_>,
     value: &ast::Expr,
     collection: &Collection,
     target: usize,
 ) -> Result<()> {
     let column = &collection.columns[target];
-    let is_always = column.is_generated || column.identity == Some(Identity::Always);
+    let is_subscriber = binder.context.session.inputs.is_subscriber;
+    let is_always =
+        column.is_generated || column.identity == Some(Identity::Always) && !is_subscriber;
     if !is_always || is_default(value) {
         return Ok(());
     }

@@ -808,7 +808,7 @@ impl Binder<'_> {
                 );
                 return Err(self.at(failure, span));
             }
-            sequence::check_updatable(value, collection, target)?;
+            sequence::check_updatable(self, value, collection, target)?;
             let e = self.value_or_default(value, collection, target)?;
             let e = self
                 .assigned(collection, target, e)

@@ -5,6 +5,7 @@ use sqlparser::parser::Parser;
 
 use super::Statement;
 use super::schema::SchemaStatement;
+use super::table::{Options, options, put_options};
 use crate::grammar::{Grammar, ParseResult, invalid};
 use crate::print::{Literal, Print, Printer, when};
 
@@ -25,6 +26,30 @@ pub enum Action {
     Drop {
         if_exists: bool,
     },
+    /// `CREATE SUBSCRIPTION … PUBLICATION`. The actions from here on are those of logical replication only.
+    Follow {
+        connection: String,
+        publications: Vec<Ident>,
+        options: Options,
+    },
+    Publications {
+        change: ListChange,
+        names: Vec<Ident>,
+        options: Options,
+    },
+    Refresh(Options),
+    Set(Options),
+    Skip(Options),
+    Owner(Ident),
+    Rename(Ident),
+}
+
+/// How `ALTER SUBSCRIPTION` changes the list of publications.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ListChange {
+    Set,
+    Add,
+    Drop,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -47,6 +72,10 @@ fn table(parser: &mut Parser) -> ParseResult<SubscribedTable> {
     Ok(SubscribedTable { name, condition })
 }
 
+fn with(parser: &mut Parser) -> ParseResult<Options> {
+    Ok(parser.after("with", options)?.unwrap_or_default())
+}
+
 fn statement(name: Ident, action: Action) -> ParseResult<Statement> {
     Ok(SchemaStatement::Subscription(SubscriptionStatement { name, action }).into())
 }
@@ -54,7 +83,14 @@ fn statement(name: Ident, action: Action) -> ParseResult<Statement> {
 pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("create subscription")?;
     let (name, connection) = (parser.name()?, connection(parser)?);
-    parser.refuse(&["publication"], " in a subscription")?;
+    if parser.eat("publication") {
+        let action = Action::Follow {
+            connection,
+            publications: parser.list(Grammar::name)?,
+            options: with(parser)?,
+        };
+        return statement(name, action);
+    }
     parser.need("for table")?;
     statement(
         name,
@@ -68,14 +104,33 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
 pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("alter subscription")?;
     let name = parser.name()?;
-    parser.refuse(
-        &["add", "drop", "owner", "refresh", "rename", "set", "skip"],
-        " in ALTER SUBSCRIPTION",
-    )?;
-    match parser.choose(&[("enable", true), ("disable", false)]) {
-        Some(is_enabled) => statement(name, Action::Enable(is_enabled)),
-        None => statement(name, Action::Connect(connection(parser)?)),
-    }
+    let changes = [
+        ("set publication", ListChange::Set),
+        ("add publication", ListChange::Add),
+        ("drop publication", ListChange::Drop),
+    ];
+    let action = if let Some(change) = parser.choose(&changes) {
+        Action::Publications {
+            change,
+            names: parser.list(Grammar::name)?,
+            options: with(parser)?,
+        }
+    } else if let Some(is_enabled) = parser.choose(&[("enable", true), ("disable", false)]) {
+        Action::Enable(is_enabled)
+    } else if parser.eat("refresh publication") {
+        Action::Refresh(with(parser)?)
+    } else if parser.eat("set") {
+        Action::Set(options(parser)?)
+    } else if parser.eat("skip") {
+        Action::Skip(options(parser)?)
+    } else if parser.eat("owner to") {
+        Action::Owner(parser.name()?)
+    } else if parser.eat("rename to") {
+        Action::Rename(parser.name()?)
+    } else {
+        Action::Connect(connection(parser)?)
+    };
+    statement(name, action)
 }
 
 pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
@@ -110,6 +165,42 @@ impl Print for SubscriptionStatement {
             Action::Drop { if_exists } => {
                 out.put(("DROP SUBSCRIPTION ", when(*if_exists, "IF EXISTS "), name))
             }
+            Action::Follow {
+                connection,
+                publications,
+                options,
+            } => {
+                out.put(("CREATE SUBSCRIPTION ", name, " CONNECTION "));
+                out.put((Literal(connection), " PUBLICATION ", publications));
+                put_options(" WITH (", options, out);
+            }
+            Action::Publications {
+                change,
+                names,
+                options,
+            } => {
+                let words = match change {
+                    ListChange::Set => " SET PUBLICATION ",
+                    ListChange::Add => " ADD PUBLICATION ",
+                    ListChange::Drop => " DROP PUBLICATION ",
+                };
+                out.put(("ALTER SUBSCRIPTION ", name, words, names));
+                put_options(" WITH (", options, out);
+            }
+            Action::Refresh(options) => {
+                out.put(("ALTER SUBSCRIPTION ", name, " REFRESH PUBLICATION"));
+                put_options(" WITH (", options, out);
+            }
+            Action::Set(options) => {
+                out.put(("ALTER SUBSCRIPTION ", name));
+                put_options(" SET (", options, out);
+            }
+            Action::Skip(options) => {
+                out.put(("ALTER SUBSCRIPTION ", name));
+                put_options(" SKIP (", options, out);
+            }
+            Action::Owner(to) => out.put(("ALTER SUBSCRIPTION ", name, " OWNER TO ", to)),
+            Action::Rename(to) => out.put(("ALTER SUBSCRIPTION ", name, " RENAME TO ", to)),
         }
     }
 }

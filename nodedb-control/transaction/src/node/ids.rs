@@ -95,6 +95,9 @@ impl Counter {
             Counter::Collection => {
                 let mut ids = Vec::from_iter(consumer::all(catalog).iter().map(|own| own.id));
                 ids.extend(catalog.all_objects().map(|own| own.header().id));
+                // A subscription remembers a table that was dropped.
+                let members = catalog.all_subscriptions().flat_map(|own| &own.tables);
+                ids.extend(members.map(|own| own.table));
                 ids.extend(
                     catalog
                         .all_indexes()

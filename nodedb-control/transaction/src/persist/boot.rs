@@ -40,6 +40,7 @@ pub fn boot(worker: &Rc<Worker>) -> LocalBoxFuture<'_, Result<()>> {
         drop_orphans(worker, &reports, &catalogs).await?;
         for catalog in &catalogs {
             reconcile_streams(worker, &reports, catalog).await?;
+            super::subscription::load_all(worker, catalog).await?;
         }
         reconcile_names(worker, &catalogs).await?;
         super::consumer::load_all(worker).await?;

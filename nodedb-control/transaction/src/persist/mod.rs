@@ -19,4 +19,5 @@ mod scope;
 pub mod sequence;
 pub mod store;
 mod stream_history;
+pub mod subscription;
 pub mod sync;

@@ -22,6 +22,7 @@ use nodedb_types::{
     Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, SqlState, threshold,
 };
 
+use super::foreign_key::{are_ignored, refuse_graph};
 use super::new_rows::NewRows;
 use super::pipeline::Pipeline;
 use crate::catalog::Snapshot;
@@ -111,10 +112,11 @@ fn are_loadable(context: &StatementContext, catalog: &Snapshot, table: &Collecti
     let is_within = |id| all.iter().any(|own| own.id == id);
     all.iter().all(|own| {
         NewRows::new(context, catalog, own).is_some()
-            && !own.references.iter().any(|key| {
-                let to = catalog.collection_by_id(key.to);
-                to.is_some_and(|to| to.bound().is_some() && is_within(to.id))
-            })
+            && (are_ignored(context, own)
+                || !own.references.iter().any(|key| {
+                    let to = catalog.collection_by_id(key.to);
+                    to.is_some_and(|to| to.bound().is_some() && is_within(to.id))
+                }))
     })
 }
 
@@ -241,13 +243,16 @@ impl Load {
                 kind: plan::Command::Copy,
                 context,
             };
-            load.add(table, constraints);
+            load.add(table, constraints).await?;
             Ok(Some(load))
         })
     }
 
     /// Adds a locked table, which takes the next rows.
-    fn add(&mut self, table: &Arc<Collection>, constraints: NewRows) {
+    async fn add(&mut self, table: &Arc<Collection>, constraints: NewRows) -> Result<()> {
+        if !table.references.is_empty() && are_ignored(&self.context, table) {
+            Box::pin(refuse_graph(&self.context, &self.command, table)).await?;
+        }
         let (at, target) = (self.tables.len(), self.targets.len());
         let entries = constraints.entries.iter().map(|own| own.collection.id);
         let targets = [table.id].into_iter().chain(entries);
@@ -265,6 +270,7 @@ impl Load {
         });
         self.places.insert(table.id, at);
         self.current = at;
+        Ok(())
     }
 
     /// Sends the next rows to a partition of the table. Returns false if [`Load::open`] must do that.
@@ -294,8 +300,7 @@ impl Load {
                 return Err(Failure::new(SqlState::ObjectInUse, message));
             };
             catalog.check_enforcing_indexes(partition.id)?;
-            self.add(partition, constraints);
-            Ok(())
+            self.add(partition, constraints).await
         })
     }
 

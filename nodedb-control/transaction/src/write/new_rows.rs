@@ -28,14 +28,14 @@ struct Referring {
 pub(super) struct NewRows {
     collection: Arc<Collection>,
     pub entries: Vec<Entries>,
-    /// In the order of the table's foreign keys.
+    /// In the order of the table's foreign keys. Empty if these are switched off.
     references: Vec<Referring>,
 }
 
 impl NewRows {
     /// Collects the unique indexes and foreign keys that a bulk load must maintain. The table must be locked.
     ///
-    /// Returns `None` if the table references itself, ignores its foreign keys, has an exclusion constraint or a deferrable unique constraint, or
+    /// Returns `None` if the table references itself, has an exclusion constraint or a deferrable unique constraint, or
     /// records its writes in a sync outbox.
     pub fn new(
         context: &StatementContext,
@@ -43,16 +43,15 @@ impl NewRows {
         collection: &Arc<Collection>,
     ) -> Option<NewRows> {
         let indexes = || catalog.indexes_of(collection.id);
-        if catalog
-            .references_reaching(collection)
-            .any(|(of, _)| of.id == collection.id)
-            || !collection.references.is_empty() && are_ignored(context, collection)
+        let checks_keys = !are_ignored(context, collection);
+        let mut reaching = catalog.references_reaching(collection);
+        if checks_keys && reaching.any(|(of, _)| of.id == collection.id)
             || collection.properties.subscribed.is_some()
             || indexes().any(|index| index.properties.exclusion.is_some())
         {
             return None;
         }
-        let references = collection.references.iter();
+        let references = collection.references.iter().filter(|_| checks_keys);
         Some(NewRows {
             entries: indexes()
                 .filter_map(|index| Entries::of(collection, index))

@@ -42,6 +42,8 @@ struct Match<'t> {
     pattern: Pattern<'t>,
     mentions: Mentions,
     branches: Vec<Branch>,
+    /// False while the database has a subscription, which writes without checking foreign keys.
+    trusts_foreign_keys: bool,
 }
 
 /// The operators of one branch, before they are joined.
@@ -96,6 +98,7 @@ pub(super) fn bind(
         pattern,
         mentions,
         branches,
+        trusts_foreign_keys: !binder.context.catalog.has_subscriptions(),
     };
     let mut queries = Vec::new();
     for branch in &all.branches {

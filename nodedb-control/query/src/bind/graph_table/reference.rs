@@ -99,7 +99,10 @@ pub(super) fn is_proven(
     let (Some(edges), Rel::Scan(scan)) = (edges, &vertices.rel) else {
         return false;
     };
-    is_own(edges) && is_own(scan) && has_foreign_key((edges, key), (scan, &vertices.key))
+    all.trusts_foreign_keys
+        && is_own(edges)
+        && is_own(scan)
+        && has_foreign_key((edges, key), (scan, &vertices.key))
 }
 
 /// Whether a foreign key that cannot be deferred leads from these columns of the edges to the key of the vertices.

@@ -46,7 +46,7 @@ pub(super) fn assign(
         return Ok(None);
     }
 
-    sequence::check_updatable(value, collection, target)?;
+    sequence::check_updatable(binder, value, collection, target)?;
     let whole = match earlier.iter().position(|(known, _)| *known == target) {
         Some(at) => earlier.remove(at).1,
         None => {

@@ -72,8 +72,9 @@ pub(super) fn are_ignored(context: &StatementContext, table: &Collection) -> boo
 }
 
 /// Fails with 0A000 if a property graph relies on the foreign keys of `table`, which a write is about to ignore.
-/// No graph can be created over the table until the transaction ends.
-async fn refuse_graph(
+/// No graph can be created over the table until the transaction ends. No graph relies on foreign keys while the database has a
+/// subscription, so that may write.
+pub(super) async fn refuse_graph(
     context: &StatementContext,
     command: &Command,
     table: &Collection,
@@ -86,7 +87,7 @@ async fn refuse_graph(
     let catalog = command.transaction.catalog();
     let has_keys =
         || !table.references.is_empty() || catalog.references_to(table.id).next().is_some();
-    if catalog.is_in_graph(&table.name) && has_keys() {
+    if !context.info.inputs.is_subscriber && catalog.is_in_graph(&table.name) && has_keys() {
         Err(Failure::unsupported(
             "writing to a table of a property graph while foreign keys are off",
         ))
