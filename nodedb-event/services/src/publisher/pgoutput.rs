@@ -98,8 +98,10 @@ impl PgOutput {
             return Ok(oid);
         }
         let columns = relation.columns.iter().map(|own| &own.name);
-        let mut names = columns.chain([&relation.schema, &relation.name]);
-        if !out.values.encoding.is_unconverted() && !names.all(|name| name.is_ascii()) {
+        let is_ascii = columns
+            .chain([&relation.schema, &relation.name])
+            .all(|name| name.is_ascii());
+        if !out.values.encoding.is_unconverted() && !is_ascii {
             let what = "replicating a name that is not ASCII in another encoding than UTF8";
             return Err(Failure::unsupported(what));
         }
