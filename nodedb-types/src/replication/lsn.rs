@@ -16,9 +16,11 @@ use crate::CommitTs;
 
 const PER_TIMESTAMP: u64 = 16;
 
-/// The most timestamps that one commit takes. It is half of what a leader may take beyond its ceiling, and enough for 67
-/// million changes. The changes of a larger commit still have ascending LSNs, but share some with earlier commits.
+/// The most timestamps that one commit takes. It is half of what a leader may take beyond its ceiling.
 pub const COMMIT_TIMESTAMPS_MAX: u64 = 1 << 22;
+
+/// The most changes of one commit that have LSNs. A slot refuses to send a larger commit.
+pub const COMMIT_CHANGES_MAX: u64 = COMMIT_TIMESTAMPS_MAX * PER_TIMESTAMP - 2;
 
 /// Returns how many consecutive timestamps a commit takes, if `rows` of its rows have events. Its own is the last.
 #[inline]

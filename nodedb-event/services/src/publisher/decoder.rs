@@ -19,6 +19,7 @@ use nodedb_transaction::catalog::slot;
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::shutdown;
 use nodedb_types::replication::PgLsn;
+use nodedb_types::replication::lsn::COMMIT_CHANGES_MAX;
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
 
 use super::commit::Commit;
@@ -353,6 +354,9 @@ impl<'a> Decoder<'a> {
             self.position = end;
             return Ok(());
         }
+        if self.out.left > COMMIT_CHANGES_MAX {
+            return Err(too_large(commit_ts));
+        }
         for route in &routes.truncated {
             route.prepare(self.session, timeline)?;
         }
@@ -439,6 +443,15 @@ impl<'a> Decoder<'a> {
             .await
             .map_err(|_| shutdown::terminated())
     }
+}
+
+/// Creates the error for a commit whose changes would get the LSNs of earlier ones (L2).
+fn too_large(commit_ts: CommitTs) -> Failure {
+    let message = format!("a commit has more than {COMMIT_CHANGES_MAX} changes");
+    Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(format!(
+        "Advance the slot to {}, and copy the tables again.",
+        PgLsn::after(commit_ts)
+    ))
 }
 
 fn miscounted() -> Failure {
