@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { json } from "node:stream/consumers";
 import type { Tab } from "./harness";
-import { node, scenario } from "./scenario";
+import { checkAccessibility, node, scenario } from "./scenario";
 
 /** Fills the fields of the open dialog, submits it, and waits until it has closed. */
 async function submit({ page, field }: Tab, values: Record<string, string> = {}) {
@@ -167,4 +167,28 @@ scenario("the schema shows an embedded expression as it is written", async ({ vi
   await visit("schema?table=public.memos");
   await see("EMBED (lower(body)) USING unreached");
   await node.sql("DROP TABLE memos", "DROP MODEL unreached");
+});
+
+scenario("a fork is created, renewed, reset and dropped", async (tab) => {
+  const { visit, click, see, field } = tab;
+  await visit("server?tab=Forks");
+  await see("There are no forks");
+  await click("New fork");
+  await field("Name").fill("PR-42");
+  await click("Create");
+  await see("The fork is ready");
+  await see(/^postgres:\/\/127\.0\.0\.1:\d+\/nodedb$/);
+  await click("Done");
+  await see(/^running$/);
+  await checkAccessibility(tab);
+  await click("Renew PR-42");
+  await submit(tab, { "Valid for": "3 days" });
+  assert.deepEqual(await node.sql("SELECT expires_at > now() + interval '2 days' FROM ndb_forks"), [[true]]);
+  await click("Reset PR-42");
+  await click("Reset");
+  await see("The fork is ready");
+  await click("Done");
+  await click("Drop PR-42");
+  await submit(tab);
+  await see("There are no forks");
 });

@@ -1,6 +1,7 @@
 // A server with the demo's data, and Chromium. `NDB` names the binary, and `CHROMIUM` the browser.
 
 import { execFileSync, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -36,6 +37,8 @@ export async function start() {
   const ndb = process.env.NDB ?? "../target/debug/ndb";
   const data = mkdtempSync(join(tmpdir(), "ndb-console-"));
   execFileSync(ndb, ["demo", "--offline", "--data-dir", data], { stdio: "ignore" });
+  // Below the ports that the kernel gives to clients.
+  const forkPort = randomInt(10_000, 30_000);
   const server = spawn(
     ndb,
     [
@@ -52,6 +55,8 @@ export async function start() {
       "0",
       "--outbound-allow",
       "127.0.0.1",
+      "--fork-ports",
+      `${forkPort}-${forkPort + 9}`,
     ],
     { stdio: ["ignore", "pipe", "ignore"] },
   );

@@ -1,4 +1,4 @@
-// The Server page: load, sizes, statements, jobs and nodes.
+// The Server page: load, sizes, statements, jobs and nodes, and the tabs of backups and forks.
 
 import { useMutation } from "@tanstack/react-query";
 import { refresh } from "../../api/cache";
@@ -11,6 +11,7 @@ import { Badge, Button, Card } from "../../ui/controls";
 import { RecordsCard } from "../../ui/RecordsCard";
 import { Empty, ErrorNote, Note } from "../../ui/states";
 import { BackupsTab } from "./BackupsTab";
+import { ForksTab } from "./ForksTab";
 import { Load } from "./Load";
 import { Space, Tablespaces } from "./Space";
 import "./server.css";
@@ -23,7 +24,7 @@ const isIdle = (state: string) => state.startsWith("idle");
 
 export default function ServerPage() {
   return (
-    <TabbedPage title="Server" tabs={{ Overview, Backups: BackupsTab }}>
+    <TabbedPage title="Server" tabs={{ Overview, Backups: BackupsTab, Forks: ForksTab }}>
       <span className="muted push">NodeDB {useSession().version}</span>
     </TabbedPage>
   );
