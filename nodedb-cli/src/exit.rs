@@ -8,6 +8,17 @@ pub enum Exit {
     CommandFailed = 1,
     ConnectionLost = 2,
     StatementFailed = 3,
-    /// An import was interrupted by SIGINT.
+    /// A signal has ended an import, or the work on a fork.
     Interrupted = crate::load::watch::INTERRUPTED,
+}
+
+impl Exit {
+    /// The status after a statement of `client` has failed.
+    pub fn after_failure(client: &tokio_postgres::Client) -> Exit {
+        if client.is_closed() {
+            Exit::ConnectionLost
+        } else {
+            Exit::StatementFailed
+        }
+    }
 }

@@ -138,10 +138,15 @@ pub async fn connect_postgres(url: &str) -> Result<tokio_postgres::Client, Failu
 
 /// Connects as [`connect_postgres`] does, and prints the server's notices and warnings to standard error.
 pub async fn connect_with_notices(url: &str) -> Result<tokio_postgres::Client, Failure> {
-    with_credentials(url, async |url: &Url| {
-        guarded(open_postgres(url, url.database(), true).await?).await
-    })
-    .await
+    with_credentials(url, async |url: &Url| connect_guarded(url, true).await).await
+}
+
+/// Connects as [`connect_postgres`] does, with the credentials of the URL.
+pub async fn connect_guarded(
+    url: &Url,
+    prints_notices: bool,
+) -> Result<tokio_postgres::Client, Failure> {
+    guarded(open_postgres(url, url.database(), prints_notices).await?).await
 }
 
 /// Connects as [`connect_postgres`] does, and also returns the URL with the credentials that the server has accepted.

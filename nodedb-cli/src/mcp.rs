@@ -1,7 +1,9 @@
 //! `ndb mcp`: the Model Context Protocol over standard input and output, with one message on each line.
 //!
 //! The server answers the messages, in their order. This command passes them over the native protocol, and cancels
-//! requests. Standard output gets only replies. The session of its connection runs no statement (S3).
+//! requests. Standard output gets only replies. The session of its connection runs no statement that a user's object could capture (S3).
+//!
+//! With `--fork` all messages go to a [temporary fork](crate::fork::temporary). If that is gone, they fail.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, Write};
@@ -16,6 +18,7 @@ use serde_json::{Value as Json, json};
 use tokio::sync::mpsc;
 
 use crate::exit::Exit;
+use crate::fork::temporary::{Temporary, with_fork};
 use crate::{URL, login, not_connected};
 
 /// The most messages that wait for their replies. The server reads twice as many ahead.
@@ -23,6 +26,9 @@ const PENDING_MAX: usize = 32;
 /// Error codes of JSON-RPC.
 const PARSE_ERROR: i32 = -32700;
 const INTERNAL_ERROR: i32 = -32603;
+/// Added to the server's instructions, so that an agent does not report a change of the real data.
+const FORK_INSTRUCTIONS: &str = "You work on a private copy of the database. Your changes do not reach the real one, and are \
+    discarded when this session ends. Say so when you report a change.";
 
 #[derive(Args)]
 pub struct Mcp {
@@ -32,6 +38,9 @@ pub struct Mcp {
     /// Add the tool execute, which changes data and the schema
     #[arg(long)]
     allow_writes: bool,
+    /// Work on a new fork of the server, with the tool execute. The fork is dropped when the session ends
+    #[arg(long)]
+    fork: bool,
 }
 
 /// A message that the server has not answered yet.
@@ -41,6 +50,8 @@ struct Pending {
     canceller: Canceller,
     /// A cancelled request gets no reply.
     is_cancelled: bool,
+    /// Whether the reply has the instructions, and must say that this is a fork.
+    announces_fork: bool,
 }
 
 /// Reads standard input on a thread of its own. The channel closes at the end of the input.
@@ -73,23 +84,47 @@ fn write_failure(id: Option<&Json>, failure: &Failure) -> std::io::Result<()> {
     id.map_or(Ok(()), |id| write_error(id, INTERNAL_ERROR, &message))
 }
 
-impl Mcp {
+/// The server that answers the messages: that of the URL, or its fork.
+struct Upstream<'a> {
+    wanted: &'a Mcp,
+    fork: Option<&'a Temporary>,
+}
+
+impl Upstream<'_> {
+    async fn connect(&self) -> Result<Client, Failure> {
+        match self.fork {
+            Some(fork) => fork.connect_as_user().await,
+            None => login::connect_as_user(&self.wanted.url).await,
+        }
+    }
+
     /// Sends a message. It connects again if the server has closed the connection, as a restart does.
     async fn send(&self, client: &mut Client, message: &[u8]) -> Result<Rows, Failure> {
         if client.is_closed() {
-            *client = login::connect_as_user(&self.url).await?;
+            *client = self.connect().await?;
         }
         let request = Request::Mcp {
             message: String::from_utf8_lossy(message).into_owned(),
-            allows_writes: self.allow_writes,
+            allows_writes: self.wanted.allow_writes || self.fork.is_some(),
         };
         client.request(&request).await
     }
 }
 
-/// Serves one MCP client until its input has ended and all its requests are answered.
 pub async fn run(wanted: &Mcp) -> Result<Exit> {
-    let mut client = match login::connect_as_user(&wanted.url).await {
+    if !wanted.fork {
+        return serve(Upstream { wanted, fork: None }).await;
+    }
+    let work = async |fork: &Temporary| {
+        let fork = Some(fork);
+        serve(Upstream { wanted, fork }).await
+    };
+    with_fork(&wanted.url, "mcp", work).await
+}
+
+/// Serves one MCP client until its input has ended and all its requests are answered.
+async fn serve(upstream: Upstream<'_>) -> Result<Exit> {
+    let mut client = match upstream.connect().await {
         Ok(client) => client,
         Err(failure) => return Ok(not_connected(&failure)),
     };
@@ -107,9 +142,10 @@ pub async fn run(wanted: &Mcp) -> Result<Exit> {
                     cancel(&mut pending, &message["params"]["requestId"]);
                     continue;
                 }
-                match wanted.send(&mut client, &line).await {
+                match upstream.send(&mut client, &line).await {
                     Ok(rows) => {
-                        pending.push_back(Pending { id, canceller: rows.canceller(), is_cancelled: false });
+                        let announces_fork = upstream.fork.is_some() && message["method"] == "initialize";
+                        pending.push_back(Pending { id, canceller: rows.canceller(), is_cancelled: false, announces_fork });
                         replies.push_back(rows.collect());
                     }
                     Err(failure) => write_failure(id.as_ref(), &failure)?,
@@ -132,8 +168,21 @@ fn cancel(pending: &mut VecDeque<Pending>, id: &Json) {
     }
 }
 
+/// Adds [`FORK_INSTRUCTIONS`] to the reply to `initialize`.
+fn with_fork_instructions(reply: &str) -> String {
+    let mut json: Json = serde_json::from_str(reply).unwrap_or_default();
+    let Some(Json::String(instructions)) = json.pointer_mut("/result/instructions") else {
+        return reply.to_owned();
+    };
+    *instructions = format!("{FORK_INSTRUCTIONS} {instructions}");
+    json.to_string()
+}
+
 fn write_reply(request: &Pending, reply: Result<Vec<Row>, Failure>) -> std::io::Result<()> {
     match reply.as_ref().map(|rows| rows.first().map(Row::values)) {
+        Ok(Some([Value::Text(reply)])) if request.announces_fork => {
+            write_line(&with_fork_instructions(reply))
+        }
         Ok(Some([Value::Text(reply)])) => write_line(reply),
         Ok(_) => Ok(()),
         Err(failure) => write_failure(request.id.as_ref(), failure),

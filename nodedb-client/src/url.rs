@@ -61,6 +61,15 @@ impl Url {
         url
     }
 
+    /// Returns a URL of another server, with the login, the database and the TLS options of this one.
+    pub fn with_server(&self, host: &str, port: u16) -> Url {
+        Url(vec![Address {
+            host: host.to_owned(),
+            port,
+            ..self.0[0].clone()
+        }])
+    }
+
     /// Connects for PostgreSQL's protocol, and passes the connection to `log_in`. The servers are tried in turn until
     /// one accepts or refuses the login.
     pub async fn connect_postgres<T>(

@@ -1,6 +1,7 @@
 //! `ndb migrate`: applies the numbered SQL files of a folder, each once and in the order of their numbers.
 //!
-//! [`ledger`] records what is applied, with checksums, and [`runner`] applies one file.
+//! [`ledger`] records what is applied, with checksums, and [`runner`] applies one file. A rehearsal does the same on a
+//! fork of the server, and prints the times.
 
 pub mod ledger;
 mod parts;
@@ -9,12 +10,15 @@ mod runner;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use nodedb_files::text::names::normalized;
 
 use crate::exit::Exit;
+use crate::fork::rehearsal::{PURPOSE, seconds};
+use crate::fork::temporary::{Temporary, with_fork};
 use crate::sql_file::{self, Statement};
 use crate::{login, not_connected};
 use ledger::{Entry, State};
@@ -60,6 +64,9 @@ struct Up {
     /// Record the files as applied without running them, for a database that already has their changes
     #[arg(long)]
     record_only: bool,
+    /// Apply the files to a fork instead, and report the time of each statement and the rows that it rejects
+    #[arg(long, conflicts_with = "record_only")]
+    rehearse: bool,
     /// Accept a ledger that this role owns, although its code could then run with your privileges
     #[arg(long, value_name = "ROLE")]
     trust: Vec<String>,
@@ -172,6 +179,10 @@ pub async fn run(migrate: &Migrate) -> Result<Exit> {
         Action::Up(wanted) => (Some(wanted), false),
     };
     let files = files(&migrate.dir)?;
+    if let Some(wanted) = wanted.filter(|own| own.rehearse) {
+        let work = async |fork: &Temporary| up(&fork.connect(true).await?, &files, wanted).await;
+        return Box::pin(with_fork(&migrate.url, PURPOSE, work)).await;
+    }
     let client = match login::connect_with_notices(&migrate.url).await {
         Ok(client) => client,
         Err(failure) => return Ok(not_connected(&failure)),
@@ -287,18 +298,19 @@ async fn up(client: &tokio_postgres::Client, files: &[File], wanted: &Up) -> Res
             trusted,
             file,
             statements,
+            is_rehearsal: wanted.rehearse,
         };
+        let began = Instant::now();
         if wanted.record_only {
             let rest = entry.map_or(0, |own| own.statements)..statements.len();
             runner.record(rest, State::Applied).await?;
             writeln!(std::io::stdout(), "recorded {}", file.name)?;
         } else if let Err(error) = runner.apply(entry).await {
             eprintln!("ndb: {error:#}");
-            return Ok(if client.is_closed() {
-                Exit::ConnectionLost
-            } else {
-                Exit::StatementFailed
-            });
+            return Ok(Exit::after_failure(client));
+        } else if wanted.rehearse {
+            let time = seconds(began.elapsed());
+            writeln!(std::io::stdout(), "rehearsed {} in {time}", file.name)?;
         } else {
             writeln!(std::io::stdout(), "applied {}", file.name)?;
         }

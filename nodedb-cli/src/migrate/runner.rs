@@ -4,7 +4,9 @@
 //! in a transaction, divides it into *parts*. Each part is recorded when it commits, so a later run continues after it.
 //! The parts share the session. A run that continues a file first repeats its `SET` statements.
 
+use std::io::Write;
 use std::ops::Range;
+use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail};
 use sha2::{Digest, Sha256};
@@ -15,6 +17,8 @@ use super::File;
 use super::ledger::{self, Entry, State};
 use super::parts::{self, is_setting};
 use crate::dump::{ask, told};
+use crate::fork::rehearsal::{rejected_rows, seconds};
+use crate::split::{self, Kind};
 use crate::sql_file::Statement;
 
 /// A file has the user's statements, so it runs with the default settings and not with those of `guard.rs`. A timeout
@@ -34,6 +38,23 @@ const REPEATED: [SqlState; 4] = [
     SqlState::DUPLICATE_DATABASE,
     SqlState::UNDEFINED_DATABASE,
 ];
+
+/// The most words of a statement that a rehearsal shows.
+const OUTLINE_WORDS_MAX: usize = 8;
+
+/// The first words of a statement. They end before any literal, which may be a secret.
+fn outline(sql: &str) -> String {
+    let words = split::words(sql).take(OUTLINE_WORDS_MAX);
+    let shown =
+        words.take_while(|word| matches!(word.kind, Kind::Word | Kind::QuotedName) || word.is("."));
+    let text = &sql[..shown.last().map_or(0, |word| word.end())];
+    Vec::from_iter(text.split_whitespace()).join(" ")
+}
+
+/// Whether the runner sends a statement of a transaction as it is written.
+fn is_sent(statement: &Statement<'_>) -> bool {
+    !statement.starts_with(COMMIT) && !statement.starts_with(CREATE_LEDGER)
+}
 
 /// The SHA-256 of statements, in hexadecimal. Line endings and the comments between the statements do not count.
 pub fn checksum(statements: &[Statement<'_>]) -> String {
@@ -55,6 +76,8 @@ pub struct Runner<'a> {
     pub trusted: &'a [String],
     pub file: &'a File,
     pub statements: &'a [Statement<'a>],
+    /// Whether `client` is connected to a fork, and the times of the statements are printed.
+    pub is_rehearsal: bool,
 }
 
 impl Runner<'_> {
@@ -104,6 +127,7 @@ impl Runner<'_> {
                 }
             };
             outcome.map_err(|error| match done {
+                _ if self.is_rehearsal => anyhow!("the rehearsal has failed: {error:#}"),
                 _ if self.client.is_closed() => anyhow!("{error:#}\n  ndb migrate status shows what was applied"),
                 0 => anyhow!("{error:#}\n  nothing of {} was applied", self.file.name),
                 _ => anyhow!(
@@ -151,18 +175,66 @@ impl Runner<'_> {
         Ok(())
     }
 
-    async fn transaction(&self, part: Range<usize>) -> Result<()> {
-        let statements = &self.statements[part.clone()];
+    /// In a rehearsal, prints the time of a statement that was sent at `began`.
+    fn report(&self, statement: &Statement<'_>, began: Instant) -> Result<()> {
+        if self.is_rehearsal {
+            let (file, line) = (&self.file.name, statement.line);
+            let (time, words) = (seconds(began.elapsed()), outline(statement.sql));
+            writeln!(std::io::stdout(), "{file}:{line}: {time}  {words}")?;
+        }
+        Ok(())
+    }
+
+    /// Begins a transaction for these statements, unless they do.
+    async fn begin(&self, statements: &[Statement<'_>]) -> Result<()> {
         if !statements
             .first()
             .is_some_and(|first| first.starts_with(BEGIN))
         {
             ask(self.client, "BEGIN").await?;
         }
-        for statement in statements {
-            if !statement.starts_with(COMMIT) && !statement.starts_with(CREATE_LEDGER) {
-                self.run(statement).await?;
+        Ok(())
+    }
+
+    /// The error of a statement that has failed after `before` in its transaction. A rehearsal adds the rejected rows.
+    async fn failure_in_transaction(
+        &self,
+        before: &[Statement<'_>],
+        statement: &Statement<'_>,
+        error: &tokio_postgres::Error,
+    ) -> anyhow::Error {
+        let failure = self.failure(statement, error);
+        if !self.is_rehearsal {
+            return failure;
+        }
+        let earlier = async {
+            self.begin(before).await?;
+            for own in before.iter().filter(|own| is_sent(own)) {
+                self.run(own).await?;
             }
+            anyhow::Ok(())
+        };
+        match rejected_rows(self.client, statement.sql, error, earlier).await {
+            Some(1) => anyhow!("{failure}\n  the statement rejects at least 1 row"),
+            Some(count) => anyhow!("{failure}\n  the statement rejects at least {count} rows"),
+            None => failure,
+        }
+    }
+
+    async fn transaction(&self, part: Range<usize>) -> Result<()> {
+        let statements = &self.statements[part.clone()];
+        self.begin(statements).await?;
+        for (at, statement) in statements
+            .iter()
+            .enumerate()
+            .filter(|(_, own)| is_sent(own))
+        {
+            let began = Instant::now();
+            if let Err(error) = statement.run(self.client).await {
+                let failure = self.failure_in_transaction(&statements[..at], statement, &error);
+                return Err(failure.await);
+            }
+            self.report(statement, began)?;
         }
         // Deferred triggers must run with the file's role and settings.
         ask(self.client, "SET CONSTRAINTS ALL IMMEDIATE").await?;
@@ -172,6 +244,7 @@ impl Runner<'_> {
     /// Runs a statement outside of a transaction. `was_started`: an interrupted run may have applied it.
     async fn alone(&self, at: usize, was_started: bool) -> Result<()> {
         self.record(at..at, State::Started).await?;
+        let began = Instant::now();
         if let Err(error) = self.statements[at].run(self.client).await
             && !(was_started && error.code().is_some_and(|code| REPEATED.contains(code)))
         {
@@ -180,6 +253,7 @@ impl Runner<'_> {
             }
             return Err(self.failure(&self.statements[at], &error));
         }
+        self.report(&self.statements[at], began)?;
         self.record(at..at + 1, State::Partial).await
     }
 
@@ -204,5 +278,24 @@ impl Runner<'_> {
         };
         ledger::write(self.client, self.trusted, &entry, part.start).await?;
         ask(self.client, "COMMIT").await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outline_has_no_literal() {
+        for (sql, expected) in [
+            (
+                "ALTER ROLE ada\n  PASSWORD 'secret'",
+                "ALTER ROLE ada PASSWORD",
+            ),
+            ("CREATE INDEX ON s.\"T\" (a)", "CREATE INDEX ON s.\"T\""),
+            ("DO $$ secret $$", "DO"),
+        ] {
+            assert_eq!(outline(sql), expected);
+        }
     }
 }

@@ -6,6 +6,8 @@
 //!    replayed in their transactions.
 //! 4. [`report`] grades each [`step`] by its [`verdict`], with the rows that [`count`] finds in the real database.
 //! 5. [`apply`] runs the steps.
+//!
+//! With `--rehearse` all of this happens on a fork of the server, and the plan is printed with the times of its steps.
 
 mod alter;
 mod apply;
@@ -29,6 +31,8 @@ use anyhow::{Result, anyhow, bail};
 use clap::{Args, Subcommand};
 
 use crate::exit::Exit;
+use crate::fork::rehearsal::PURPOSE;
+use crate::fork::temporary::{Temporary, with_fork};
 use crate::migrate::ledger;
 use crate::{dump, login, not_connected};
 use count::Counter;
@@ -67,6 +71,9 @@ enum Action {
         /// How long to try again while other transactions hold the locks
         #[arg(long, value_name = "SECONDS", default_value_t = 60)]
         wait: u64,
+        /// Run the statements on a fork instead, and report their times and the rows that they reject
+        #[arg(long)]
+        rehearse: bool,
     },
 }
 
@@ -82,9 +89,33 @@ struct Input {
     show_secrets: bool,
 }
 
+impl Input {
+    fn print(&self, plan: &Plan) -> std::io::Result<()> {
+        if self.json {
+            writeln!(std::io::stdout(), "{:#}", plan.json(self.show_secrets))
+        } else {
+            write!(std::io::stdout(), "{}", plan.sql(self.show_secrets))
+        }
+    }
+}
+
 pub async fn run(schema: &Schema) -> Result<Exit> {
     let (Action::Plan { input, .. } | Action::Apply { input, .. }) = &schema.action;
     let files = files::read(&input.paths)?;
+    if let Action::Apply {
+        allow_loss,
+        wait,
+        rehearse: true,
+        ..
+    } = &schema.action
+    {
+        let patience = Duration::from_secs(*wait);
+        let work = async |fork: &Temporary| {
+            let target = Target::new(fork.connect(false).await?, fork.url.clone()).await?;
+            rehearse(&target, &files, input, allow_loss, patience).await
+        };
+        return Box::pin(with_fork(&schema.url, PURPOSE, work)).await;
+    }
     let target = match login::log_in_postgres(&schema.url).await {
         Ok((client, url)) => Target::new(client, url).await?,
         Err(failure) => return Ok(not_connected(&failure)),
@@ -92,16 +123,8 @@ pub async fn run(schema: &Schema) -> Result<Exit> {
     if let Action::Apply { .. } = schema.action {
         ledger::lock(&target.client).await?;
     }
-    target.clean_up().await?;
-    let planned = Box::pin(plan(&target, &files)).await;
-    let cleaned = target.clean_up().await;
-    let (plan, present) = planned?;
-    cleaned.map_err(|error| anyhow!("cannot drop a scratch database: {error}"))?;
-    if input.json {
-        writeln!(std::io::stdout(), "{:#}", plan.json(input.show_secrets))?;
-    } else {
-        write!(std::io::stdout(), "{}", plan.sql(input.show_secrets))?;
-    }
+    let (mut plan, present) = plan_and_clean_up(&target, &files).await?;
+    input.print(&plan)?;
     match &schema.action {
         _ if plan.0.is_empty() => Ok(Exit::Good),
         Action::Plan { check, .. } => Ok(if *check {
@@ -118,7 +141,8 @@ pub async fn run(schema: &Schema) -> Result<Exit> {
                     "nothing was applied, because the schema has changed meanwhile\n  run ndb schema apply again"
                 );
             }
-            if let Err(error) = apply::run(&target.client, &plan, Duration::from_secs(*wait)).await
+            if let Err(error) =
+                apply::run(&target.client, &mut plan, Duration::from_secs(*wait)).await
             {
                 eprintln!("ndb: {error:#}");
                 return Ok(Exit::StatementFailed);
@@ -129,6 +153,38 @@ pub async fn run(schema: &Schema) -> Result<Exit> {
             Ok(Exit::Good)
         }
     }
+}
+
+/// Makes the plan on a fork, and runs it there. A loss needs no consent on a fork, but the exit status says that it lacks one.
+async fn rehearse(
+    target: &Target,
+    files: &[files::File],
+    input: &Input,
+    allow_loss: &[String],
+    patience: Duration,
+) -> Result<Exit> {
+    let (mut plan, _) = plan_and_clean_up(target, files).await?;
+    let outcome = apply::rehearse(&target.client, &mut plan, patience).await;
+    input.print(&plan)?;
+    if let Err(error) = outcome {
+        eprintln!("ndb: the rehearsal has failed: {error:#}");
+        return Ok(Exit::after_failure(&target.client));
+    }
+    if !input.json && !plan.0.is_empty() {
+        writeln!(std::io::stdout(), "-- {}", plan.times())?;
+    }
+    apply::check(&plan, allow_loss)?;
+    Ok(Exit::Good)
+}
+
+/// Calls [`plan`], and leaves no scratch database.
+async fn plan_and_clean_up(target: &Target, files: &[files::File]) -> Result<(Plan, String)> {
+    target.clean_up().await?;
+    let planned = Box::pin(plan(target, files)).await;
+    let cleaned = target.clean_up().await;
+    let planned = planned?;
+    cleaned.map_err(|error| anyhow!("cannot drop a scratch database: {error}"))?;
+    Ok(planned)
 }
 
 /// Returns the plan, and the dump of the schema for which it was made.

@@ -1,10 +1,13 @@
 //! A plan: its steps in their transactions, each with a grade and its counts. It is printed as SQL or as JSON.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use serde_json::{Value as Json, json};
 
 use super::count::Counter;
 use super::step::{Stage, Step};
+use crate::fork::rehearsal::seconds;
 use crate::split::{self, Kind};
 
 /// The settings with which a saved plan lends its privileges to no code of another role (S3).
@@ -34,6 +37,8 @@ pub struct Graded {
     /// The numbers of rows. `None` if they could not be counted.
     pub rejected: Option<u64>,
     lost: Option<u64>,
+    /// How long the step has taken. `None` unless it has run and succeeded.
+    pub time: Option<Duration>,
 }
 
 /// The transactions of a plan. A step that cannot run in a transaction has a list of its own.
@@ -110,6 +115,7 @@ impl Plan {
                     grade,
                     rejected,
                     lost,
+                    time: None,
                 });
             }
             plan.0.push(graded);
@@ -119,6 +125,20 @@ impl Plan {
 
     pub fn steps(&self) -> impl Iterator<Item = &Graded> {
         self.0.iter().flatten()
+    }
+
+    /// The time that the steps have taken, and the longest time for which a transaction has locked writers out.
+    pub fn times(&self) -> String {
+        let total: Duration = self.steps().filter_map(|own| own.time).sum();
+        let blocked = self.0.iter().map(|steps| {
+            let locked = steps.iter().skip_while(|own| !own.step.blocks_writers);
+            locked.filter_map(|own| own.time).sum::<Duration>()
+        });
+        let writers = match blocked.max().filter(|time| !time.is_zero()) {
+            Some(time) => format!("writers would wait for up to {}", seconds(time)),
+            None => "no writer would wait".to_owned(),
+        };
+        format!("rehearsed in {}; {writers}", seconds(total))
     }
 
     /// The plan as a script with comments, which can be saved as a migration.
@@ -155,6 +175,7 @@ impl Plan {
                 "grade": own.grade.name(),
                 "rejected_rows": own.rejected,
                 "lost_rows": own.lost,
+                "seconds": own.time.map(|time| time.as_secs_f64()),
                 "loss": own.step.verdict.loss().map(|loss| &loss.name),
             })
         };
@@ -171,7 +192,7 @@ impl Graded {
         }
     }
 
-    /// The grade and the counts, on one line.
+    /// The grade, the counts and the time, on one line.
     fn remark(&self) -> String {
         let mut text = self.grade.name().to_owned();
         if let Some(loss) = self.step.verdict.loss() {
@@ -189,9 +210,12 @@ impl Graded {
             text += " during the later steps";
         }
         match self.rejected {
-            _ if self.step.rejected.is_none() => {}
+            Some(0) if self.step.rejected.is_none() => {}
             Some(count) => text += &format!("; rejects {}", rows(count)),
             None => text += "; may reject rows",
+        }
+        if let Some(time) = self.time {
+            text += &format!("; took {}", seconds(time));
         }
         text.replace(char::is_control, " ")
     }

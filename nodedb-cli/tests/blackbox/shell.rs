@@ -28,7 +28,7 @@ fn a_word_that_is_no_command_makes_no_folder() {
     for (arguments, hint) in [
         (
             &["selct"][..],
-            "commands are serve, sql, import, migrate, schema, backup, backups, restore, check, dump, salvage, accept-loss, load, generate, passwd, cluster, demo",
+            "commands are serve, sql, import, migrate, schema, fork, backup, backups, restore, check, dump, salvage, accept-loss, load, generate, passwd, key, cluster, demo",
         ),
         (
             &["improt", "f.csv", "--into", "t"],
