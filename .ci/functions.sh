@@ -5,6 +5,10 @@ oracle() { # oracle MODULE OPTION…: runs a program of oracles/
     (cd oracles && exec "$venv/bin/python" -u -m "$@")
 }
 
+with_key() { # with_key COMMAND…: the data directories that the command makes are encrypted
+    (umask 077 && openssl rand -hex 32 >"$scratch/master.key") && NODEDB_KEY_FILE=$scratch/master.key "$@"
+}
+
 has() { # has PROGRAM
     command -v "$1" >/dev/null
 }

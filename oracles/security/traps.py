@@ -214,6 +214,7 @@ def tools(node, console):
     all_tools = {
         "dump": program(node.ndb, "dump", "--url", node.url()),
         "dump --postgres": program(node.ndb, "dump", "--postgres", "--url", node.url()),
+        "fork list": program(node.ndb, "fork", "list", "--url", native),
         "backup": program(node.ndb, "backup", f"{node.folder}/backup", "--url", native),
         **{
             f"generate {lang}": program(node.ndb, "generate", "--url", native, "--lang", lang)

@@ -8,11 +8,14 @@ notices its change. In every second trial a debug build reads no page at its sta
 * `ndb salvage` dumps only right rows, and reports as many lost rows as are missing.
 
     python -m storage.damage --ndb ../target/debug/ndb [--trials 200] [--seed 1]
+
+With NODEDB_KEY_FILE in the environment, the directory is encrypted.
 """
 
 import argparse
 import collections
 import contextlib
+import os
 import pathlib
 import random
 import re
@@ -297,10 +300,12 @@ def main():
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     args = parser.parse_args()
     r, outcomes, failures = random.Random(args.seed), collections.Counter(), 0
-    vacuum_beside_damage(args.ndb)
-    salvage_of_a_damaged_version(args.ndb)
-    salvage_without_the_password(args.ndb)
-    salvage_of_a_member(args.ndb)
+    # These find the place of their damage by its plain bytes.
+    if "NODEDB_KEY_FILE" not in os.environ:
+        vacuum_beside_damage(args.ndb)
+        salvage_of_a_damaged_version(args.ndb)
+        salvage_without_the_password(args.ndb)
+        salvage_of_a_member(args.ndb)
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
         (rows, expected), data = make_originals(args.ndb, folder), folder / "data"

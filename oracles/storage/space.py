@@ -109,17 +109,21 @@ class Marks:
         self.binary[name] = struct.pack(f"<{layout}", *(self.rng.random() for _ in layout))
         return struct.unpack(f"<{layout}", self.binary[name])
 
+    def within(self, data):
+        """The names of the marks that occur in these bytes."""
+        data = bytes(data).replace(bytes(512), b"")
+        runs = b" ".join(set(re.findall(f"[{LETTERS}]{{{WINDOW},}}".encode(), data))).decode()
+        names = [name for name, mark in self.binary.items() if mark in data]
+        for name, mark in self.texts.items():
+            names += [name] * any(mark[at : at + WINDOW] in runs for at in range(len(mark) - WINDOW + 1))
+        return names
+
     def found(self, folder):
         """The files in which each mark occurs."""
         found = {}
         for path in pathlib.Path(folder).rglob("*"):
             with contextlib.suppress(FileNotFoundError, IsADirectoryError):
-                data = path.read_bytes().replace(bytes(512), b"")
-                runs = b" ".join(set(re.findall(f"[{LETTERS}]{{{WINDOW},}}".encode(), data))).decode()
-                names = [name for name, mark in self.binary.items() if mark in data]
-                for name, mark in self.texts.items():
-                    names += [name] * any(mark[at : at + WINDOW] in runs for at in range(len(mark) - WINDOW + 1))
-                for name in names:
+                for name in self.within(path.read_bytes()):
                     found.setdefault(name, []).append(str(path.relative_to(folder)))
         return found
 

@@ -1,0 +1,153 @@
+"""A fork has exactly the commits up to its timestamp (F1). Neither side sees or needs the other (F2).
+
+The commit timestamps of the model come from a change stream of the source.
+"""
+
+import datetime
+import os
+import shutil
+import signal
+import time
+
+from testbed import transfers
+from testbed.suite import wait
+from testbed.transfers import Transfers, check_same, committed
+
+from .trial import column, create, outcome, reset
+
+BATCH = 5
+# A commit's timestamp and the clock of this process may differ by so much.
+CLOCK_SLACK_S = 0.05
+
+
+def start(trial, *options):
+    """Starts a source with transfers and frequent checkpoints."""
+    source = trial.start_source("--checkpoint-log", "256kB", *options, forks=BATCH)
+    connection = trial.session()
+    connection.execute(transfers.SCHEMA)
+    connection.execute("CREATE CHANGE STREAM changes ON ledger")
+    writers = Transfers(trial, source.url)
+    writers.advance(20)
+    return writers
+
+
+def timestamps(trial, writers):
+    """The commit timestamp of each transfer that has committed before this call, and of some later ones."""
+    connection, now = trial.session(), time.time()
+    later = wait("a later transfer", lambda: writers.after(now) & writers.before(time.time()))
+
+    def read():
+        found = {key["id"]: at for at, key in connection.execute("SELECT commit_ts, key FROM STREAM changes")}
+        return later <= found.keys() and found
+
+    return wait("the stream", read)
+
+
+def judge(trial, writers, forks):
+    """Compares the forks with the model, before and after a restart and `ndb check`. Then drops them.
+
+    `forks` has for each fork the transfers that it must have, and a time after which no transfer of it was sent.
+    """
+    stamps, expected = timestamps(trial, writers), {}
+    for fork, (needed, end) in forks.items():
+        expected[fork] = {number for number, at in stamps.items() if at <= fork.commit_ts}
+        assert needed <= expected[fork], f"{fork} is older than the transfers {needed - expected[fork]}"
+        assert not expected[fork] & writers.after(end), f"{fork} is too new"
+        check_same(committed(fork.url), expected[fork], fork)
+    trial.end_source(is_killed=trial.random.random() < 0.5)
+    for fork in forks:
+        trial.ndb("check", f"{trial.fork_dir}/{fork.name}")
+    trial.source.start()
+    assert trial.wait_until_running() == {fork.name: fork.url for fork in forks}, "a restart has changed the URLs"
+    connection = trial.session()
+    for fork in forks:
+        check_same(committed(fork.url), expected[fork], f"after a restart, {fork}")
+        connection.execute(f"DROP FORK {fork.name}")
+    trial.check_nothing_remains()
+
+
+def finish(trial, writers):
+    writers.stop()
+    writers.check_kept(committed(trial.source.url()), "the source")
+    assert writers.errors.keys() <= {None, "57P01", "57P03"}, f"transfers have failed: {writers.errors}"
+    return f"{len(writers.acknowledged)} transfers"
+
+
+def present(trial):
+    """50 forks from now."""
+    writers = start(trial)
+    for size in [2] if trial.options.short else [BATCH] * 10:
+        connection, forks = trial.session(), {}
+        for number in range(size):
+            writers.advance(trial.random.randint(1, 20))
+            needed = writers.before(time.time())
+            fork = create(connection, f"now_{number}")
+            forks[fork] = needed, time.time()
+        judge(trial, writers, forks)
+    return finish(trial, writers)
+
+
+def past(trial):
+    """10 forks from the past, by a time and by a commit timestamp."""
+    archive = f"{trial.folder}/archive"
+    writers = start(trial, "--archive", archive, "--archive-every", "1s")
+    trial.session().execute(f"BACKUP TO '{archive}'")
+    for size in [2] if trial.options.short else [BATCH] * 2:
+        moments, forks = [], {}
+        for _ in range(size):
+            writers.advance(trial.random.randint(10, 30))
+            moments.append(time.time())
+        stamps, connection = timestamps(trial, writers), trial.session()
+        connection.execute(f"BACKUP TO '{archive}'")
+        for number, moment in enumerate(moments):
+            if number % 2:
+                wanted = max(stamps[own] for own in writers.before(moment))
+                fork = create(connection, f"past_{number}", f"AS OF {wanted}")
+                assert fork.commit_ts == wanted, f"{fork} was asked for at {wanted}"
+            else:
+                text = datetime.datetime.fromtimestamp(moment, datetime.UTC).isoformat()
+                fork = create(connection, f"past_{number}", f"AS OF '{text}'")
+            forks[fork] = writers.before(moment - CLOCK_SLACK_S), moment + CLOCK_SLACK_S
+        assert isinstance(outcome(connection, "CREATE FORK early AS OF '2020-01-01'"), str), "it precedes the archive"
+        judge(trial, writers, forks)
+    return finish(trial, writers)
+
+
+def independence(trial):
+    """Both sides write on and are killed. A reset discards the fork's rows. The fork outlasts its source."""
+    source = trial.start_source("--checkpoint-log", "256kB", fork_dir=f"{trial.folder}/forks")
+    trial.session().execute(transfers.SCHEMA)
+    writers = Transfers(trial, source.url)
+    writers.advance(20)
+    fork = create(trial.session(), "other")
+
+    def diverge(side):
+        """Writes on both sides, and kills both. Returns the transfers of the fork."""
+        inherited, own = committed(fork.url), Transfers(trial, lambda: fork.url, side)
+        for _ in range(1 if trial.options.short else 4):
+            own.advance(trial.random.randint(10, 40))
+            os.kill(wait("the child", lambda: column(trial.session(), "pid")["other"]), signal.SIGKILL)
+            own.advance(trial.random.randint(10, 40))
+            writers.advance(10)
+            trial.end_source()
+            source.start()
+        own.advance(5)
+        own.stop()
+        writers.advance(5)
+        writers.stop()
+        writers.check_kept(committed(source.url()), "the source")
+        own.check_kept(found := committed(fork.url), "the fork", inherited)
+        return found
+
+    diverge(1)
+    assert reset(trial.session(), "other").url == fork.url, "a reset has changed the URL"
+    check_same(committed(fork.url), committed(source.url()), "after a reset, the fork")
+    writers.start()
+    expected = diverge(2)
+    trial.end_source()
+    shutil.rmtree(source.data_dir)
+    shutil.move(f"{trial.fork_dir}/other", f"{trial.folder}/orphan")
+    trial.ndb("check", "orphan")
+    orphan = trial.serve("orphan")
+    check_same(committed(orphan.url()), expected, "without its source, the fork")
+    Transfers(trial, orphan.url, side=3).advance(5)
