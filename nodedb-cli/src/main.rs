@@ -10,6 +10,7 @@ mod dump;
 mod embedded;
 mod exit;
 mod ffi;
+mod fork;
 mod generate;
 mod guard;
 mod load;
@@ -90,6 +91,8 @@ enum Command {
     Migrate(migrate::Migrate),
     /// Compare SQL files with a database, and print or run the statements that make it match them
     Schema(schema::Schema),
+    /// Create, list, reset and drop writable copies of a running server
+    Fork(fork::Fork),
     /// Back up a running server
     Backup(backup::Backup),
     /// List the points in time to which a backup or an archive can be restored
@@ -341,6 +344,7 @@ fn run_client(mut cli: Cli) -> Result<Exit> {
             Some(Command::Load(wanted)) => script::run(&wanted).await,
             Some(Command::Migrate(wanted)) => migrate::run(&wanted).await,
             Some(Command::Schema(wanted)) => schema::run(&wanted).await,
+            Some(Command::Fork(wanted)) => fork::run(&wanted).await,
             Some(Command::Generate(wanted)) => generate::run(&wanted).await,
             Some(Command::Mcp(wanted)) => mcp::run(&wanted).await,
             Some(Command::Passwd(wanted)) => login::passwd(&wanted).await,
