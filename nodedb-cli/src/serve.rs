@@ -6,9 +6,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use nodedb_server::config::{SETTINGS, SWITCHES};
-use nodedb_server::{Config, Node, log};
+use nodedb_server::{Config, Handover, Node, log};
 use nodedb_types::Failure;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -21,6 +21,8 @@ fn flag(name: &str) -> String {
 pub struct Settings {
     file: Option<PathBuf>,
     flags: Vec<(String, String)>,
+    /// Whether the source of a fork has started this process.
+    is_fork_child: bool,
 }
 
 impl Args for Settings {
@@ -30,7 +32,13 @@ impl Args for Settings {
             .value_name("FILE")
             .value_parser(clap::value_parser!(PathBuf))
             .help("settings as TOML; flags and NODEDB_* override it");
-        SETTINGS.iter().fold(command.arg(file), |command, setting| {
+        let fork_child = Arg::new("fork_child")
+            .long("fork-child")
+            .action(ArgAction::SetTrue)
+            .hide(true)
+            .help("serve a fork for the server that has started this process");
+        let command = command.arg(file).arg(fork_child);
+        SETTINGS.iter().fold(command, |command, setting| {
             let argument = Arg::new(setting.name)
                 .long(flag(setting.name))
                 .value_name("VALUE")
@@ -57,6 +65,7 @@ impl FromArgMatches for Settings {
         Ok(Settings {
             file: arguments.get_one("config").cloned(),
             flags: flags.collect(),
+            is_fork_child: arguments.get_flag("fork_child"),
         })
     }
 
@@ -69,8 +78,12 @@ impl Settings {
     /// Merges the configuration file, the environment and the flags into the server's configuration.
     pub fn load(&self) -> Result<Config> {
         let flags = self.flags.iter().cloned();
-        Config::load(self.file.as_deref(), std::env::vars(), flags)
-            .map_err(|failure| explained(&failure))
+        let config = Config::load(self.file.as_deref(), std::env::vars(), flags)
+            .map_err(|failure| explained(&failure))?;
+        if config.key.is_some() {
+            crate::ffi::forbid_core_dumps();
+        }
+        Ok(config)
     }
 }
 
@@ -86,10 +99,14 @@ pub fn explained(failure: &Failure) -> anyhow::Error {
 
 /// Serves until SIGINT or SIGTERM. SIGHUP reloads the configuration and the certificate for TLS.
 pub fn run(settings: &Settings) -> Result<()> {
-    let config = Config {
+    let handover = settings.is_fork_child.then(Handover::receive).transpose()?;
+    let mut config = Config {
         has_tls: true,
         ..settings.load()?
     };
+    if let Some(handover) = handover {
+        handover.apply(&mut config);
+    }
     log::start(&config.log).map_err(|failure| explained(&failure))?;
     crate::ffi::raise_open_files();
     crate::allocator::watch_memory(nodedb_server::memory::of_node(&config));

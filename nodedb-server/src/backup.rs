@@ -6,6 +6,7 @@ mod archive;
 mod cold;
 mod cores;
 mod encryption;
+mod fork;
 mod histories;
 pub(crate) mod losses;
 mod node;
@@ -24,14 +25,16 @@ use nodedb_data::backup::contents::Base;
 use nodedb_data::backup::mark;
 use nodedb_data::backup::restore::Backup;
 use nodedb_data::core::run::IoChoice;
-use nodedb_files::location::{Location, refuse_url};
+use nodedb_files::location::refuse_url;
 use nodedb_types::lineage::HistoryId;
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
+use crate::data_dir::key::{self, DirectoryKey, Secret};
 use crate::data_dir::{self, Manifest, with_io};
 
 pub(crate) use cores::NodeCores;
 pub use encryption::Keys;
+pub(crate) use fork::ForkTarget;
 pub use histories::{BackupSummary, HistorySummary, Moment, TimedCommit};
 pub(crate) use node::NodeBackups;
 pub use storage::Storage;
@@ -122,10 +125,11 @@ pub fn newest_archived(storage: &Storage, data_dir: &Path) -> Result<Option<Time
 /// the restored copy are held until `RESUME JOBS`.
 ///
 /// `history` selects one of several histories. After damage it tries the other bases and archives of that history that
-/// cover the same moment.
+/// cover the same moment. The new directory is encrypted if there is a `key`, whatever its source was.
 pub fn restore(
     storage: &Storage,
     data_dir: &Path,
+    key: Option<&DirectoryKey>,
     to: Moment,
     history: Option<HistoryId>,
     warn: Warn<'_>,
@@ -152,15 +156,19 @@ pub fn restore(
     // The newest base needs the least log.
     candidates.sort_by_key(|(_, base)| Reverse(base.since));
     let (last, last_base) = candidates.pop().expect("the history covers the moment");
+    let was_encrypted = || manifest_of(last).is_ok_and(|stored| stored.data_key.is_some());
+    if key.is_none() && !storage.keys.is_empty() && was_encrypted() {
+        warn("the backup is of an encrypted data directory, but the copy is not encrypted; specify --key-file for that".to_owned());
+    }
     for (backup, base) in candidates {
-        match restore_base(backup, base, data_dir, until) {
+        match restore_base(backup, base, data_dir, key, until) {
             Err(failure) if failure.code() == SqlState::DataCorrupted => {
                 warn(format!("{}; trying another full backup", failure.message()))
             }
             restored => return restored.map(|until| history.timed(until)),
         }
     }
-    let restored = restore_base(last, last_base, data_dir, until);
+    let restored = restore_base(last, last_base, data_dir, key, until);
     restored
         .map(|until| history.timed(until))
         .map_err(|failure| {
@@ -181,9 +189,9 @@ pub fn restore(
 }
 
 /// Returns the problems of the cold tables in a restored data directory: files that are missing, or have other sizes.
-pub fn missing_cold_files(data_dir: &Path) -> Vec<String> {
+pub fn missing_cold_files(data_dir: &Path, key: Option<&DirectoryKey>) -> Vec<String> {
     let mut findings = Findings::default();
-    match cold::of_stopped(data_dir) {
+    match cold::of_stopped(data_dir, key) {
         Ok(tables) => cold::check(&tables, false, &mut findings),
         Err(failure) => findings.add(data_dir, format!("cold tables were not checked: {failure}")),
     }
@@ -191,20 +199,28 @@ pub fn missing_cold_files(data_dir: &Path) -> Vec<String> {
 }
 
 /// Restores one base and its log up to `until`. After a failure the data directory is empty again.
-fn restore_base(backup: &Backup, base: Base, data_dir: &Path, until: CommitTs) -> Result<CommitTs> {
+fn restore_base(
+    backup: &Backup,
+    base: Base,
+    data_dir: &Path,
+    key: Option<&DirectoryKey>,
+    until: CommitTs,
+) -> Result<CommitTs> {
     let (stored, database) = (manifest_of(backup)?, data_dir::random_word()?);
-    with_io(IoChoice::Threads, async |io| {
+    with_io(IoChoice::Threads, key::data_key(key), async |io| {
         let manifest = Manifest {
             format: data_dir::FORMAT,
             database: format!("{database:016x}"),
             restored: true,
+            data_key: key::manifest_id(key::data_key(key)),
             ..stored
         };
         let _lock = data_dir::open_empty(data_dir)?;
         let restored = backup
             .restore(io, data_dir, manifest.shards, database, base, until)
             .await
-            .and_then(|()| undone::note(data_dir, until));
+            .and_then(|()| undone::note(data_dir, until))
+            .and_then(|()| key::prepare(data_dir, key));
         // The manifest comes last: without it no server takes the folder for a data directory.
         match restored.and_then(|()| data_dir::write_manifest(data_dir, &manifest)) {
             Ok(_) => Ok(until),
@@ -212,6 +228,8 @@ fn restore_base(backup: &Backup, base: Base, data_dir: &Path, until: CommitTs) -
                 // Usually it does not exist yet.
                 let _ = fs::remove_file(data_dir.join(nodedb_data::wal::synced::NAME));
                 undone::remove(data_dir);
+                // The next attempt replaces what stays.
+                let _ = key::prepare(data_dir, None);
                 for made in ["store", "wal", nodedb_data::inventory::FOLDER] {
                     match fs::remove_dir_all(data_dir.join(made)) {
                         Err(e) if e.kind() != ErrorKind::NotFound => {
@@ -232,19 +250,27 @@ fn manifest_of(backup: &Backup) -> Result<Manifest> {
     data_dir::read_manifest(backup.objects.location(), &String::from_utf8_lossy(&bytes))
 }
 
-/// Verifies the backups at a location, or a stopped data directory, by reading every byte. That includes the files of the
-/// tables that are cold at the newest moment.
-pub fn check(storage: &Storage) -> Result<Findings> {
-    if let Location::Local(dir) = &storage.location
-        && crate::verify::is_data_dir(dir)
-    {
-        let mut findings = crate::verify::stopped(dir)?;
-        if findings.problems.is_empty() {
-            let tables = findings.note(cold::of_stopped(dir))?;
-            cold::check(&tables.unwrap_or_default(), true, &mut findings);
-        }
-        return Ok(findings);
+/// Verifies the data directory of a stopped server by reading every byte, and the files of its cold tables. Returns `None`
+/// if `dir` is no data directory. A missing or wrong secret is an error, and not a finding (K2).
+pub fn check_data_dir(dir: &Path, secret: Option<&Secret>) -> Result<Option<Findings>> {
+    if !crate::verify::is_data_dir(dir) {
+        return Ok(None);
     }
+    let mut findings = Findings::default();
+    let Some(key) = findings.note(DirectoryKey::unlock(dir, secret))? else {
+        return Ok(Some(findings));
+    };
+    let mut findings = crate::verify::stopped(dir, key.as_ref())?;
+    if findings.problems.is_empty() {
+        let tables = findings.note(cold::of_stopped(dir, key.as_ref()))?;
+        cold::check(&tables.unwrap_or_default(), true, &mut findings);
+    }
+    Ok(Some(findings))
+}
+
+/// Verifies the backups at a location by reading every byte. That includes the files of the tables that are cold at the
+/// newest moment.
+pub fn check(storage: &Storage) -> Result<Findings> {
     let mut all = Findings::default();
     for own in storage.with_nodes()? {
         let findings = check::check_backup(&*own.for_reading()?)?.unwrap_or_default();
@@ -281,6 +307,8 @@ pub fn check(storage: &Storage) -> Result<Findings> {
 
 #[cfg(test)]
 mod tests {
+    use nodedb_files::location::Location;
+
     use super::*;
 
     #[test]
@@ -300,7 +328,7 @@ mod tests {
         fs::write(backup.join("data-manifest"), manifest).unwrap();
         fs::write(backup.join("backup.list"), list).unwrap();
         let backup = Storage::new(Location::Local(backup), Keys::default());
-        let restored = restore(&backup, &data, Moment::Newest, None, &drop).map(drop);
+        let restored = restore(&backup, &data, None, Moment::Newest, None, &drop).map(drop);
         for refused in [restored, check(&backup).map(drop)] {
             let failure = refused.unwrap_err();
             assert_eq!(failure.code(), SqlState::FormatVersion);

@@ -5,6 +5,8 @@
 //! other programs set variables too. `NODEDB_TEST_*` are not settings, nor are `NODEDB_URL`, `NODEDB_TOKEN` and
 //! `NODEDB_LIBRARY`, which clients use.
 
+mod forks;
+
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +19,9 @@ use nodedb_query::settings::server::Logging;
 use nodedb_types::name::similar;
 use nodedb_types::{Failure, Result, SqlState, limits};
 
+pub use self::forks::{ForkConfig, ForkPorts};
 use crate::backup::settings::{BackupConfig, archive_location, period};
+use crate::data_dir::key::{KeySource, Secret};
 use crate::log::{LevelFilter, LogConfig, LogFormat};
 
 /// One server setting. A setting named `pg_port` in the configuration file has the flag `--pg-port` and the environment
@@ -46,6 +50,8 @@ pub enum IoSetting {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Config {
     pub data_dir: PathBuf,
+    /// The secret of an encrypted data directory. A new directory is encrypted if there is one.
+    pub key: Option<KeySource>,
     /// The number of shards for a new data directory. For an existing directory, it must match the stored number.
     pub shards: Option<u16>,
     pub listen: IpAddr,
@@ -93,6 +99,7 @@ pub struct Config {
     /// selects the default.
     pub backup_log: Option<u64>,
     pub backups: BackupConfig,
+    pub forks: ForkConfig,
     /// The configuration of the server log: what is logged, and where it is written.
     pub log: LogConfig,
     /// The settings for logging SQL statements.
@@ -132,7 +139,7 @@ pub struct Given {
 }
 
 /// Settings whose values are never shown.
-const SECRETS: &[&str] = &["join_token", "otlp_endpoint"];
+const SECRETS: &[&str] = &["join_token", "key_command", "otlp_endpoint"];
 
 /// The settings for running event consumers.
 #[derive(Clone, PartialEq, Debug)]
@@ -184,6 +191,24 @@ pub static SETTINGS: &[Setting] = &[
             c.shards = Some(shards);
             Ok(())
         },
+    },
+    Setting {
+        name: "key_file",
+        help: "file with the key of an encrypted data directory, as 64 hexadecimal digits; SIGHUP reads it again",
+        default: "none; a new data directory is not encrypted",
+        set: |c, v| c.set_key(KeySource::File(v.into())),
+    },
+    Setting {
+        name: "key_command",
+        help: "shell command that prints the key, instead of a file",
+        default: "none",
+        set: |c, v| c.set_key(KeySource::Command(v.into())),
+    },
+    Setting {
+        name: "passphrase_file",
+        help: "file whose first line is the passphrase of an encrypted data directory, instead of a key",
+        default: "none",
+        set: |c, v| c.set_key(KeySource::PassphraseFile(v.into())),
     },
     Setting {
         name: "listen",
@@ -470,7 +495,7 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "backup_key_file",
         help: "file with the key that encrypts backups and the archive, as 64 hexadecimal digits",
-        default: "none; backups are not encrypted",
+        default: "the key of the data directory; without one, backups are not encrypted",
         set: |c, v| {
             c.backups.key_file = Some(PathBuf::from(v));
             Ok(())
@@ -495,6 +520,27 @@ pub static SETTINGS: &[Setting] = &[
         set: |c, v| {
             let keep = (v != "forever").then(|| period(v)).transpose()?;
             c.backups.archive_keep = keep.into();
+            Ok(())
+        },
+    },
+    Setting {
+        name: "fork_ports",
+        help: "range of ports for forks, such as 7000-7019; each fork takes two",
+        default: "none; CREATE FORK is refused",
+        set: |c, v| ForkPorts::parse(v).map(|ports| c.forks.ports = ports),
+    },
+    Setting {
+        name: "fork_memory",
+        help: "memory of each fork, in addition to that of the server",
+        default: "256MB",
+        set: |c, v| bytes(v).map(|bytes| c.forks.memory = bytes),
+    },
+    Setting {
+        name: "fork_dir",
+        help: "folder for the data directories of forks; blocks are shared only within one file system",
+        default: "forks in the data directory",
+        set: |c, v| {
+            c.forks.dir = (!v.is_empty()).then(|| v.into());
             Ok(())
         },
     },
@@ -638,6 +684,7 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             data_dir: PathBuf::from("./ndb-data"),
+            key: None,
             shards: None,
             listen: IpAddr::from([127, 0, 0, 1]),
             pg_port: 6432,
@@ -676,6 +723,7 @@ impl Default for Config {
             },
             backup_log: None,
             backups: BackupConfig::default(),
+            forks: ForkConfig::default(),
             log: LogConfig::default(),
             logging: Logging::default(),
             traces: TraceConfig::default(),
@@ -756,6 +804,28 @@ impl Config {
         Ok(config)
     }
 
+    /// Sets the source of the secret. It replaces only one of the same kind, so that no given key is ignored.
+    pub fn set_key(&mut self, source: KeySource) -> std::result::Result<(), String> {
+        let kind = std::mem::discriminant::<KeySource>;
+        if self
+            .key
+            .as_ref()
+            .is_some_and(|own| kind(own) != kind(&source))
+        {
+            return Err(
+                "only one of a key file, a key command and a passphrase can be specified"
+                    .to_owned(),
+            );
+        }
+        self.key = Some(source);
+        Ok(())
+    }
+
+    /// Reads the secret of the data directory from its source, if there is one.
+    pub fn secret(&self) -> Result<Option<Secret>> {
+        self.key.as_ref().map(KeySource::load).transpose()
+    }
+
     pub(crate) fn read_file(&mut self, path: &Path) -> Result<()> {
         let shown = path.display();
         let text =
@@ -796,86 +866,4 @@ impl Config {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn pairs(list: &[(&str, &str)]) -> impl Iterator<Item = (String, String)> {
-        let list: Vec<_> = list
-            .iter()
-            .map(|(a, b)| ((*a).to_owned(), (*b).to_owned()))
-            .collect();
-        list.into_iter()
-    }
-
-    #[test]
-    fn later_layers_win() {
-        let environment = [
-            ("NODEDB_PG_PORT", "1"),
-            ("NODEDB_CORES", "2"),
-            ("NODEDB_TEST_X", "y"),
-            ("NODEDB_TOKEN", "z"),
-            ("HOME", "/"),
-        ];
-        let config = Config::load(None, pairs(&environment), pairs(&[("pg_port", "7")])).unwrap();
-        assert_eq!((config.pg_port, config.cores), (7, Some(2)));
-    }
-
-    #[test]
-    fn a_file_can_have_a_fraction() {
-        let file = std::env::temp_dir().join(format!("ndb-ratio-{}.toml", std::process::id()));
-        std::fs::write(&file, "trace_ratio = 0.25").unwrap();
-        let config = Config::load(Some(&file), pairs(&[]), pairs(&[]));
-        std::fs::remove_file(&file).unwrap();
-        assert_eq!(config.unwrap().traces.ratio, Some(0.25));
-    }
-
-    #[test]
-    fn unknown_keys_have_a_suggestion() {
-        let failure = Config::default().set("pgport", "1", "x").unwrap_err();
-        assert_eq!(failure.hint(), Some("did you mean \"pg_port\"?"));
-        let failure = Config::default().set("quux", "1", "x").unwrap_err();
-        assert_eq!(failure.hint(), None);
-        let failure = Config::default().set("cores", "x", "c.toml").unwrap_err();
-        assert_eq!(
-            failure.message(),
-            "cores in c.toml: \"x\" is not a number in range"
-        );
-    }
-
-    #[test]
-    fn variables_of_other_programs_are_ignored() {
-        let environment = [
-            ("NODEDB_PGPORT", "1"),
-            ("NODEDB_SERVICE_HOST", "192.0.2.1"),
-            ("NODEDB_HTTP_PORT", "tcp://192.0.2.1:6480"),
-        ];
-        let config = Config::load(None, pairs(&environment), pairs(&[])).unwrap();
-        assert!(config.given.is_empty());
-        let meant: Vec<_> = config
-            .ignored
-            .iter()
-            .map(|(_, near)| near.as_deref())
-            .collect();
-        assert_eq!(meant, [Some("NODEDB_PG_PORT"), None, None]);
-    }
-
-    #[test]
-    fn values_are_checked() {
-        for (name, value) in [
-            ("shards", "5"),
-            ("shards", "512"),
-            ("cores", "0"),
-            ("io", "x"),
-            ("pg_port", "70000"),
-            ("tls_cert", "cert.pem"),
-        ] {
-            assert!(
-                Config::load(None, pairs(&[]), pairs(&[(name, value)])).is_err(),
-                "{name}"
-            );
-        }
-        assert_eq!(bytes("4GB"), Ok(4 << 30));
-        assert_eq!(bytes("10"), Ok(10));
-        assert!(bytes("4XB").is_err());
-    }
-}
+mod tests;

@@ -3,7 +3,8 @@
 //! The directory has mode 0700. The process that opens it holds `lock` (flock) and writes its id there. `manifest` holds
 //! the format version, the number of shards, the division of row ids among them, the database id, the seed of the key
 //! hash, and a checksum. It is written once, at creation: to a temporary file, which is synced and renamed. An empty file
-//! `synced` is made before it, so a manifest without that file shows a loss, and not an interrupted first start.
+//! `synced` is made before it, so a manifest without that file shows a loss, and not an interrupted first start. An
+//! encrypted directory also gets its [`key`] before the manifest.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Seek, Write};
@@ -21,6 +22,8 @@ use nodedb_files::location::refuse_url;
 use nodedb_types::failure::OTHER_FORMAT_HINT;
 use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
+
+use self::key::{DirectoryKey, Key, Secret};
 
 /// The version of the data directory format that this build reads and writes. It also covers the rows of the catalog.
 pub const FORMAT: u32 = 12;
@@ -48,6 +51,9 @@ pub struct Manifest {
     /// Whether the directory was restored from a backup. Its background jobs are then held until they are resumed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restored: bool,
+    /// The id of the data key, if the directory is encrypted. It is not carried over by a restore or a snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_key: Option<String>,
 }
 
 impl Manifest {
@@ -93,6 +99,8 @@ pub struct DataDir {
     pub manifest: Manifest,
     /// The raw text of the `manifest` file.
     pub text: String,
+    /// `None` unless the directory is encrypted.
+    pub key: Option<DirectoryKey>,
     _lock: File,
 }
 
@@ -113,19 +121,30 @@ pub(crate) fn io(what: &str, path: &Path, error: &std::io::Error) -> Failure {
 impl DataDir {
     /// Opens a data directory, creating it if needed. `shards` is the requested number of shards, if any. For a new
     /// directory, `processors` determines the default number of shards, and `random` supplies the database id and the hash
-    /// seed.
+    /// seed. A new directory is encrypted if there is a `secret`.
     pub fn open(
         path: &Path,
+        secret: Option<&Secret>,
         shards: Option<u16>,
         processors: u16,
         random: [u64; 2],
     ) -> Result<DataDir> {
+        let file = path.join("manifest");
+        // Taking the lock changes a file, so a wrong key must fail before (K2).
+        let mut key = if file.exists() {
+            DirectoryKey::unlock(path, secret)?
+        } else {
+            None
+        };
         make_folder(path)?;
         refuse_foreign(path)?;
         let lock = lock(path)?;
-        let file = path.join("manifest");
         let (manifest, text) = match fs::read(&file) {
             Ok(bytes) => {
+                // Another process may have created the directory meanwhile.
+                if key.is_none() {
+                    key = DirectoryKey::unlock(path, secret)?;
+                }
                 let text = String::from_utf8_lossy(&bytes).into_owned();
                 (read_manifest(&file, &text)?, text)
             }
@@ -138,6 +157,8 @@ impl DataDir {
                 }
                 let count = shards.unwrap_or_else(|| default_shards(processors));
                 let space = IdSpace::default();
+                key = secret.map(DirectoryKey::create);
+                key::prepare(path, key.as_ref())?;
                 let manifest = Manifest {
                     format: FORMAT,
                     shards: count,
@@ -146,6 +167,7 @@ impl DataDir {
                     database: format!("{:016x}", random[0]),
                     seed: format!("{:016x}", random[1]),
                     restored: false,
+                    data_key: key::manifest_id(key::data_key(key.as_ref())),
                 };
                 create_synced(path)?;
                 let text = write_manifest(path, &manifest)?;
@@ -153,7 +175,16 @@ impl DataDir {
             }
             Err(e) => return Err(io("cannot read", &file, &e)),
         };
-        DataDir::checked(path, manifest, text, shards, lock).map(DataDir::converted)
+        let opened = DataDir::checked(path, key, manifest, text, shards, lock)?;
+        if let Some(key) = &opened.key {
+            key.refresh(path);
+        }
+        Ok(opened.converted())
+    }
+
+    /// The key that encrypts the directory's files, if it has one.
+    pub fn data_key(&self) -> Option<&Key> {
+        key::data_key(self.key.as_ref())
     }
 
     /// Gives the directory of a single server the newest format, so that older programs refuse it by its version. In a cluster,
@@ -179,20 +210,27 @@ impl DataDir {
     }
 
     /// Opens an existing data directory whose lock the caller holds.
-    pub(crate) fn under_lock(path: &Path, shards: Option<u16>, lock: &File) -> Result<DataDir> {
+    pub(crate) fn under_lock(
+        path: &Path,
+        key: Option<DirectoryKey>,
+        shards: Option<u16>,
+        lock: &File,
+    ) -> Result<DataDir> {
         let file = path.join("manifest");
         let text = fs::read_to_string(&file).map_err(|e| io("cannot read", &file, &e))?;
         let lock = lock.try_clone().map_err(|e| io("cannot lock", path, &e))?;
-        DataDir::checked(path, read_manifest(&file, &text)?, text, shards, lock)
+        DataDir::checked(path, key, read_manifest(&file, &text)?, text, shards, lock)
     }
 
     fn checked(
         path: &Path,
+        key: Option<DirectoryKey>,
         manifest: Manifest,
         text: String,
         shards: Option<u16>,
         lock: File,
     ) -> Result<DataDir> {
+        key::require(path, &manifest, key.as_ref())?;
         require_data(path)?;
         if let Some(asked) = shards
             && asked != manifest.shards
@@ -211,6 +249,7 @@ impl DataDir {
             path: path.to_owned(),
             manifest,
             text,
+            key,
             _lock: lock,
         })
     }
@@ -284,12 +323,13 @@ pub(crate) fn open_empty(path: &Path) -> Result<File> {
 }
 
 /// Locks the data directory of a stopped server, and returns its manifest and the lock. No server can open the directory
-/// while the lock is held.
-pub(crate) fn open_stopped(path: &Path) -> Result<(Manifest, File)> {
+/// while the lock is held. `key` is what [`DirectoryKey::unlock`] has returned for it.
+pub(crate) fn open_stopped(path: &Path, key: Option<&DirectoryKey>) -> Result<(Manifest, File)> {
     let lock = take_lock(path)?;
     let file = path.join("manifest");
     let bytes = fs::read(&file).map_err(|e| io("cannot read", &file, &e))?;
     let manifest = read_manifest(&file, &String::from_utf8_lossy(&bytes))?;
+    key::require(path, &manifest, key)?;
     Ok((manifest, lock))
 }
 
@@ -306,9 +346,14 @@ pub(crate) fn remove_inventory(data_dir: &Path) -> Result<()> {
 /// Returns the number of shards of a data directory, even while a server has it open. Returns `None` if the directory does
 /// not exist yet.
 pub fn shards(path: &Path) -> Result<Option<u16>> {
+    Ok(stored_manifest(path)?.map(|manifest| manifest.shards))
+}
+
+/// Reads the manifest of a directory without its lock. Returns `None` if there is none.
+fn stored_manifest(path: &Path) -> Result<Option<Manifest>> {
     let file = path.join("manifest");
-    match fs::read_to_string(&file) {
-        Ok(text) => Ok(Some(read_manifest(&file, &text)?.shards)),
+    match fs::read(&file) {
+        Ok(bytes) => read_manifest(&file, &String::from_utf8_lossy(&bytes)).map(Some),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
         Err(e) => Err(io("cannot read", &file, &e)),
     }
@@ -338,6 +383,10 @@ fn refuse_foreign(path: &Path) -> Result<()> {
     let own = [
         "lock",
         "manifest.new",
+        key::NAMES[0],
+        key::NAMES[1],
+        "data-key.new",
+        "data-key.copy.new",
         "spill",
         nodedb_cluster::FOLDER,
         nodedb_cluster::LOG_END_FILE,
@@ -395,7 +444,7 @@ fn take_lock(dir: &Path) -> Result<File> {
 }
 
 /// The last line of a manifest, with the checksum of those before it.
-fn sum_line(lines: &str) -> String {
+pub(crate) fn sum_line(lines: &str) -> String {
     format!("crc32c = \"{:08x}\"\n", crc32c::crc32c(lines.as_bytes()))
 }
 
@@ -441,22 +490,33 @@ pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
     Ok(manifest)
 }
 
-/// Writes a manifest, and returns its text.
-pub(crate) fn write_manifest(dir: &Path, manifest: &Manifest) -> Result<String> {
+/// Returns the text of the file `manifest`.
+pub(crate) fn encode_manifest(manifest: &Manifest) -> Result<String> {
     let mut text = toml::to_string(manifest).map_err(|e| Failure::internal(e.to_string()))?;
     text.push_str(&sum_line(&text));
-    let (aside, path) = (dir.join("manifest.new"), dir.join("manifest"));
+    Ok(text)
+}
+
+/// Writes a manifest, and returns its text.
+pub(crate) fn write_manifest(dir: &Path, manifest: &Manifest) -> Result<String> {
+    let text = encode_manifest(manifest)?;
+    replace_file(dir, "manifest", text.as_bytes())?;
+    Ok(text)
+}
+
+/// Replaces a file of a data directory atomically and durably, by way of `NAME.new`.
+pub(crate) fn replace_file(dir: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+    let (aside, path) = (dir.join(format!("{name}.new")), dir.join(name));
     let write = || -> std::io::Result<()> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         let mut file = options.open(&aside)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&aside, &path)?;
         File::open(dir)?.sync_all()
     };
-    write().map_err(|e| io("cannot write", &path, &e))?;
-    Ok(text)
+    write().map_err(|e| io("cannot write", &path, &e))
 }
 
 pub(crate) fn sync_parent(path: &Path) -> Result<()> {
@@ -470,14 +530,17 @@ pub(crate) fn sync_parent(path: &Path) -> Result<()> {
 }
 
 mod ffi;
+pub(crate) mod fork;
+pub mod key;
 pub mod served;
 
-/// Runs asynchronous file I/O to completion on the calling thread.
+/// Runs asynchronous file I/O to completion on the calling thread. `key` is the data key of an encrypted directory.
 pub(crate) fn with_io<T>(
     choice: IoChoice,
+    key: Option<&Key>,
     work: impl AsyncFnOnce(&Rc<IoHandle>) -> Result<T>,
 ) -> Result<T> {
-    let io = IoHandle::new(run::open_io(choice, None)?);
+    let io = IoHandle::new(run::open_io(choice, key, None)?);
     let gone = || Failure::new(SqlState::IoError, "the disk is gone");
     drive::run(&io, work(&io)).ok_or_else(gone)?
 }
@@ -502,37 +565,37 @@ mod tests {
         fs::create_dir_all(&path).unwrap();
         fs::write(path.join("letter.txt"), "x").unwrap();
         for place in [path.clone(), path.join("letter.txt")] {
-            let refused = DataDir::open(&place, None, 3, [1, 2]).unwrap_err();
+            let refused = DataDir::open(&place, None, None, 3, [1, 2]).unwrap_err();
             assert_eq!(refused.code(), SqlState::ObjectNotInPrerequisiteState);
         }
         assert_eq!(fs::read_dir(&path).unwrap().count(), 1);
         fs::remove_file(path.join("letter.txt")).unwrap();
         fs::write(path.join("lock"), "").unwrap();
-        DataDir::open(&path, None, 3, [1, 2]).unwrap();
+        DataDir::open(&path, None, None, 3, [1, 2]).unwrap();
         fs::remove_dir_all(&path).unwrap();
     }
 
     #[test]
     fn a_directory_keeps_what_it_was_made_as() {
         let path = fresh("keeps");
-        let made = DataDir::open(&path, None, 3, [1, 2]).unwrap();
+        let made = DataDir::open(&path, None, None, 3, [1, 2]).unwrap();
         assert_eq!(made.manifest.shards, 4);
         assert_eq!(
             fs::metadata(&path).unwrap().permissions().mode() & 0o777,
             0o700
         );
         let manifest = made.manifest.clone();
-        let held = DataDir::open(&path, None, 3, [1, 2]).unwrap_err();
+        let held = DataDir::open(&path, None, None, 3, [1, 2]).unwrap_err();
         assert_eq!(held.code(), SqlState::ObjectInUse);
         assert!(
             held.message()
                 .contains(&format!("process {}", std::process::id()))
         );
         drop(made);
-        let again = DataDir::open(&path, Some(4), 64, [5, 6]).unwrap();
+        let again = DataDir::open(&path, None, Some(4), 64, [5, 6]).unwrap();
         assert_eq!(again.manifest, manifest);
         drop(again);
-        let other = DataDir::open(&path, Some(8), 64, [5, 6]).unwrap_err();
+        let other = DataDir::open(&path, None, Some(8), 64, [5, 6]).unwrap_err();
         assert_eq!(other.code(), SqlState::InvalidParameterValue);
         fs::remove_dir_all(&path).unwrap();
     }
@@ -540,24 +603,24 @@ mod tests {
     #[test]
     fn a_manifest_alone_is_no_new_database() {
         let path = fresh("alone");
-        drop(DataDir::open(&path, None, 1, [1, 2]).unwrap());
+        drop(DataDir::open(&path, None, None, 1, [1, 2]).unwrap());
         fs::remove_file(path.join(synced::NAME)).unwrap();
-        let failure = DataDir::open(&path, None, 1, [1, 2]).unwrap_err();
+        let failure = DataDir::open(&path, None, None, 1, [1, 2]).unwrap_err();
         assert_eq!(failure.code(), SqlState::DataCorrupted);
         // A first start that was interrupted before it wrote the manifest.
         fs::remove_file(path.join("manifest")).unwrap();
         fs::write(path.join(synced::NAME), "").unwrap();
-        DataDir::open(&path, None, 1, [1, 2]).unwrap();
+        DataDir::open(&path, None, None, 1, [1, 2]).unwrap();
         fs::remove_dir_all(&path).unwrap();
     }
 
     #[test]
     fn foreign_formats_are_refused_by_name() {
         let path = fresh("format");
-        drop(DataDir::open(&path, None, 1, [1, 2]).unwrap());
+        drop(DataDir::open(&path, None, None, 1, [1, 2]).unwrap());
         let made = fs::read_to_string(path.join("manifest")).unwrap();
         fs::write(path.join("manifest"), "format = 99\nelse = 1\n").unwrap();
-        let failure = DataDir::open(&path, None, 1, [1, 2]).unwrap_err();
+        let failure = DataDir::open(&path, None, None, 1, [1, 2]).unwrap_err();
         assert_eq!(failure.code(), SqlState::FormatVersion);
         assert!(failure.message().contains("format version 99"));
         let (lines, _) = made.split_once("crc32c").unwrap();
@@ -565,7 +628,7 @@ mod tests {
             let older = lines.replace(&format!("format = {FORMAT}"), &format!("format = {format}"));
             let older = older.clone() + &sum_line(&older);
             fs::write(path.join("manifest"), &older).unwrap();
-            let failure = DataDir::open(&path, None, 1, [1, 2]).unwrap_err();
+            let failure = DataDir::open(&path, None, None, 1, [1, 2]).unwrap_err();
             assert_eq!(failure.code(), SqlState::FormatVersion);
             assert_eq!(failure.hint(), Some(OTHER_FORMAT_HINT));
             assert_eq!(fs::read_to_string(path.join("manifest")).unwrap(), older);
@@ -573,10 +636,10 @@ mod tests {
         let odd = lines.replace("extents = 65536", "extents = 3");
         assert_ne!(odd, lines);
         fs::write(path.join("manifest"), odd.clone() + &sum_line(&odd)).unwrap();
-        let failure = DataDir::open(&path, None, 1, [1, 2]).unwrap_err();
+        let failure = DataDir::open(&path, None, None, 1, [1, 2]).unwrap_err();
         assert_eq!(failure.code(), SqlState::DataCorrupted);
         fs::write(path.join("manifest"), "nonsense").unwrap();
-        let failure = DataDir::open(&path, None, 1, [1, 2]).unwrap_err();
+        let failure = DataDir::open(&path, None, None, 1, [1, 2]).unwrap_err();
         assert_eq!(failure.code(), SqlState::DataCorrupted);
         fs::remove_dir_all(&path).unwrap();
     }
@@ -584,7 +647,7 @@ mod tests {
     #[test]
     fn no_changed_bit_of_a_manifest_is_missed() {
         let path = fresh("bits");
-        let made = DataDir::open(&path, None, 1, [1, 2]).unwrap();
+        let made = DataDir::open(&path, None, None, 1, [1, 2]).unwrap();
         let text = fs::read(path.join("manifest")).unwrap();
         assert_eq!(text, made.text.as_bytes());
         for bit in 0..text.len() * 8 {

@@ -13,6 +13,7 @@ use tokio::io::DuplexStream;
 
 use crate::config::Config;
 use crate::data_dir::{DataDir, random_word};
+use crate::forks::NodeForks;
 use crate::planes::{Planes, Setup};
 use crate::process::Process;
 use crate::sockets::cannot;
@@ -22,7 +23,11 @@ use crate::time::MachineTime;
 const PIPE_BYTES: usize = 256 << 10;
 
 /// The settings that have an effect on an embedded node.
-pub const EMBEDDED_SETTINGS: [&str; 10] = [
+pub const EMBEDDED_SETTINGS: [&str; 14] = [
+    "key_file",
+    "key_command",
+    "passphrase_file",
+    "backup_key_file",
     "shards",
     "cores",
     "io",
@@ -38,6 +43,7 @@ pub const EMBEDDED_SETTINGS: [&str; 10] = [
 /// A node that runs inside another program and has no network listeners. Shut it down with [`EmbeddedNode::stop`].
 pub struct EmbeddedNode {
     planes: Planes,
+    forks: Arc<NodeForks>,
     lock: File,
     pass: String,
 }
@@ -58,7 +64,14 @@ impl EmbeddedNode {
             is_replica: false,
         };
         let (random, processors) = ([random_word()?, random_word()?], crate::processors::count());
-        let data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
+        let secret = config.secret()?;
+        let data_dir = DataDir::open(
+            &config.data_dir,
+            secret.as_ref(),
+            config.shards,
+            processors,
+            random,
+        )?;
         let lock = data_dir.duplicate_lock()?;
         let mut planes = Planes::open(&setup, data_dir)?;
         let activated = planes.activate(config);
@@ -67,7 +80,14 @@ impl EmbeddedNode {
             Err(failure) => return planes.stop().and(Err(failure)),
         };
         planes.start_jobs();
-        Ok(EmbeddedNode { planes, lock, pass })
+        let forks = setup.process.forks.clone();
+        forks.start(true);
+        Ok(EmbeddedNode {
+            planes,
+            forks,
+            lock,
+            pass,
+        })
     }
 
     /// Returns the secret that logs a client in to this embedded node as the superuser. It works whatever the superuser's
@@ -91,6 +111,7 @@ impl EmbeddedNode {
 
     /// Shuts the node down: ends its sessions, closes its files and unlocks its data directory.
     pub fn stop(self) -> Result<()> {
+        self.forks.stop();
         let stopped = self.planes.stop();
         // A forked child shares the lock, and would keep it after this process has closed the file.
         let unlocked = self.lock.unlock();

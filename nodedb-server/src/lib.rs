@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod config;
 pub mod data_dir;
 pub mod embedded;
+mod forks;
 pub mod jobs;
 mod lake;
 mod local_models;
@@ -31,6 +32,7 @@ mod verify;
 
 pub use certificate::check_certificate;
 pub use config::Config;
+pub use forks::Handover;
 pub use node::Node;
 pub use nodedb_bridge::budget::account::unpark_after_peaks;
 pub use nodedb_bridge::budget::{heap_limit, process as process_memory};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use nodedb_cluster::admin::{self, is_member};
 use nodedb_control::worker::pool::Pool;
+use nodedb_protocol::login;
 use nodedb_protocol::shared::Listening;
 use nodedb_transaction::node::monitor::Host;
 use nodedb_types::{Failure, Result, SqlState};
@@ -15,6 +16,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use crate::certificate::Certificate;
 use crate::cluster::{self, Member};
 use crate::config::Config;
+use crate::data_dir::key::{DirectoryKey, KeySource, Secret, data_key};
 use crate::data_dir::served::Served;
 use crate::data_dir::{self, DataDir, random_word};
 use crate::planes::{self, Planes, Setup};
@@ -42,6 +44,12 @@ impl Node {
     /// Opens the data directory, creating it if needed, and starts serving. Returns once the node accepts connections. In a
     /// cluster, clients may still have to wait for a leader.
     pub fn open(config: &Config) -> Result<Node> {
+        let node = Node::open_without_forks(config)?;
+        node.process.forks.start(false);
+        Ok(node)
+    }
+
+    fn open_without_forks(config: &Config) -> Result<Node> {
         let mut setup = Setup {
             config: config.clone(),
             tls: None,
@@ -49,9 +57,11 @@ impl Node {
             time: Arc::new(MachineTime::new()),
             is_replica: config.cluster.join.is_some() || cluster::is_member(&config.data_dir),
         };
+        let secret = config.secret()?;
         if setup.is_replica {
-            let (lock, sockets) = (cluster::lock(config)?, Sockets::bind(config)?);
-            let peers = cluster::bind_and_join(config)?;
+            let (lock, key) = cluster::lock(config, secret.as_ref())?;
+            let sockets = Sockets::bind(config)?;
+            let peers = cluster::bind_and_join(config, data_key(key.as_ref()))?;
             let certificate = Certificate::open(config, &config.data_dir)?;
             setup.tls = certificate.as_ref().map(|known| known.tls.clone());
             let addresses = sockets.addresses;
@@ -59,7 +69,9 @@ impl Node {
                 addresses,
                 own_url: format!("ndb://{}", addresses.native),
                 process: setup.process.with_certificate(certificate),
-                running: Some(Running::Member(Member::start(setup, lock, sockets, peers)?)),
+                running: Some(Running::Member(Member::start(
+                    setup, lock, key, sockets, peers,
+                )?)),
                 served: Served::publish(&config.data_dir, &addresses.url()),
             });
         }
@@ -71,7 +83,13 @@ impl Node {
         }
         let random = [random_word()?, random_word()?];
         let processors = crate::processors::count();
-        let data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
+        let data_dir = DataDir::open(
+            &config.data_dir,
+            secret.as_ref(),
+            config.shards,
+            processors,
+            random,
+        )?;
         let sockets = Sockets::bind(config)?;
         let certificate = Certificate::open(config, &data_dir.path)?;
         setup.tls = certificate.as_ref().map(|known| known.tls.clone());
@@ -80,6 +98,9 @@ impl Node {
             planes.activate(config)?;
             if let Some(password) = planes::superuser_password(config)? {
                 planes.set_superuser_password(password)?;
+            }
+            if let Some(verifier) = config.forks.source_password.clone() {
+                planes.run(async |worker| login::set_verifier(&worker, verifier).await)?;
             }
             planes::check_listen(config, &planes.node)?;
             planes.backups.start_archive(None)?;
@@ -136,8 +157,8 @@ impl Node {
         }
     }
 
-    /// Reads the configuration file and the TLS certificate again, and reopens the log file. What cannot be used is logged,
-    /// and changes nothing.
+    /// Reads the configuration file, the TLS certificate and the master keys again, and reopens the log file. What cannot be
+    /// used is logged, and changes nothing. The keys are read in the background.
     pub fn reload(&self) {
         self.process.reload();
     }
@@ -146,6 +167,7 @@ impl Node {
     /// leader hands over its leadership.
     pub fn stop(mut self) -> Result<()> {
         self.served = None;
+        self.process.forks.stop();
         self.running.take().map_or(Ok(()), Running::stop)
     }
 }
@@ -153,6 +175,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.served = None;
+        self.process.forks.stop();
         // A caller that needs the outcome uses `stop`.
         let _ = self.running.take().map(Running::stop);
     }
@@ -179,11 +202,16 @@ impl Running {
 /// Turns a data directory into the only node of a new cluster, and returns the join token. A missing directory is created
 /// with `shards` shards. Fails with 55006 if a server has the directory open, and with 55000 if it already belongs to a
 /// cluster.
-pub fn init_cluster(data_dir: &Path, shards: Option<u16>) -> Result<String> {
+pub fn init_cluster(
+    data_dir: &Path,
+    secret: Option<&Secret>,
+    shards: Option<u16>,
+) -> Result<String> {
     if !is_member(data_dir) {
         // This creates, converts or recovers it. Other nodes then copy a complete database.
         let config = Config {
             data_dir: data_dir.to_owned(),
+            key: secret.cloned().map(KeySource::Given),
             shards,
             pg_port: 0,
             http_port: 0,
@@ -193,6 +221,7 @@ pub fn init_cluster(data_dir: &Path, shards: Option<u16>) -> Result<String> {
         };
         Node::open(&config)?.stop()?;
     }
+    let key = DirectoryKey::unlock(data_dir, secret)?;
     let _lock = data_dir::lock(data_dir)?;
-    admin::init(data_dir, cluster::version_max()?)
+    admin::init(data_dir, data_key(key.as_ref()), cluster::version_max()?)
 }

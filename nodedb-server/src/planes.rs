@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::offload::Offload;
+use nodedb_bridge::outbound::Outbound;
 use nodedb_bridge::port::{EventLog, OpenEventLog};
 use nodedb_bridge::replica::{self, RaftEnds, Replica};
 use nodedb_bridge::wiring::{self, CoreEnds, Depths, EventEnds, WorkerEnds};
@@ -24,6 +25,7 @@ use nodedb_data::io::uring::probe_uring;
 use nodedb_event::EventPlane;
 use nodedb_event::scheduler::{Scheduler, SchedulerHandle};
 use nodedb_executor::{Executor, ExecutorConfig};
+use nodedb_files::bucket::OpenBucket;
 use nodedb_files::{FileTables, LakeFiles};
 use nodedb_protocol::shared::Listening;
 use nodedb_protocol::tls::Tls;
@@ -37,7 +39,9 @@ use nodedb_types::{CoreId, Failure, Result, SqlState, limits, threshold};
 
 use crate::backup::{self, NodeBackups, NodeCores};
 use crate::config::{Config, IoSetting};
-use crate::data_dir::{DataDir, random_word};
+use crate::data_dir::key::Key;
+use crate::data_dir::{DataDir, fork, random_word};
+use crate::forks::isolation;
 use crate::process::Process;
 use crate::processors::{self, Pinning};
 use crate::sockets::{Addresses, cannot, near};
@@ -137,8 +141,12 @@ impl Planes {
     pub fn open(setup: &Setup, data_dir: DataDir) -> Result<Planes> {
         nodedb_services::register();
         let (config, manifest) = (&setup.config, &data_dir.manifest);
-        let layout = Layout::of(config, manifest.shards, processors::count())?;
-        let keys = backup::Keys::read(config.backups.key_file.as_deref())?;
+        // A fork neither pins a thread nor lets one spin.
+        let is_fork = fork::is_fork(&data_dir.path);
+        let processors = if is_fork { 1 } else { processors::count() };
+        let layout = Layout::of(config, manifest.shards, processors)?;
+        let keys =
+            backup::Keys::of_node(config.backups.key_file.as_deref(), data_dir.key.as_ref())?;
         let clock = Arc::new(Clock::new(setup.time.clone()));
         clock.set_following(setup.is_replica);
         let all_workers = pool::FIXED_WORKERS + layout.workers + layout.event_workers;
@@ -161,44 +169,38 @@ impl Planes {
             read_only: ReadOnlyFlag::default(),
             watermarks: LogWatermarks::new(layout.cores),
         };
-        backup::retained::open(shared.watermarks.retained(), &data_dir.path)?;
+        backup::retained::open(shared.watermarks.retained(), &data_dir)?;
         let log_hold = hold_log(&core_ends, &shared);
         let offload = Arc::new(Offload::new().map_err(|e| cannot("cannot start a thread", &e))?);
         let mut template = core_template(&data_dir, &layout, config)?;
         template.offload = Some(offload.clone());
-        let cores = start_cores(&layout, io, &template, core_ends, &shared)?;
-        backup::retained::report_lost(shared.watermarks.retained(), &data_dir.path);
+        let cores = start_cores(
+            &layout,
+            io,
+            data_dir.data_key(),
+            &template,
+            core_ends,
+            &shared,
+        )?;
+        backup::retained::report_lost(shared.watermarks.retained(), &data_dir);
         let facts = facts(setup, manifest.shards, manifest.key_seed()?, &layout);
-        let executor = executor(config, layout.cores)?;
-        let tenure = replica.clone();
-        let unknown = move |failure: &Failure| {
-            // After a tenure nobody reads these cores any more, and the next leader knows the outcome.
-            if !tenure.as_ref().is_some_and(|replica| replica.is_over()) {
-                end_process("the outcome of a commit is unknown", failure);
-            }
-        };
-        let node =
-            nodedb_transaction::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
+        let executor = executor(config, &data_dir, layout.cores)?;
+        let fatal = Box::new(on_unknown_outcome(replica.clone()));
+        let node = nodedb_transaction::node::Node::new(facts, clock, Some(executor), fatal);
         // The node was just made, so nobody has plugged anything in.
         let _ = node.offload.set(offload);
-        setup.process.attach(&node);
+        setup.process.attach(&node, &data_dir);
         set_capacities(&node, &data_dir);
         let _ = node.ledger.setup.set(ledger);
-        connect_consumers(&node, config, log_hold);
+        connect_consumers(&node, config, log_hold, is_fork);
         let traces = crate::traces::start(&config.traces, &node)?;
-        let files = FileTables::new(bucket::for_files::open);
-        let _ = node.files.set(Arc::new(files));
-        let mut lake_files = LakeFiles::new(bucket::for_files::open);
-        lake_files.writes_wrong_bounds = crate::planted::writes_wrong_bounds();
-        let _ = node.file_sets.set(Arc::new(lake_files));
-        let _ = node.shared().proxies.set(setup.config.proxies.clone());
-        if let Some(tls) = &setup.tls {
-            let _ = node.shared().tls.set(tls.clone());
-        }
+        connect_files(&node, is_fork);
+        connect_listeners(&node, setup);
         let (pool, workers) = start_workers(worker_ends, &node, &snapshots, &layout, depths)?;
         let source = Source {
             data_dir: template.data_dir,
             manifest: data_dir.text.clone(),
+            key: data_dir.data_key().cloned(),
             database: template.database,
             epoch: template.epoch,
             shards: manifest.shards,
@@ -217,6 +219,7 @@ impl Planes {
         )?;
         let backups = Arc::new(backups);
         let _ = node.backups.set(backups.clone());
+        setup.process.forks.attach(&node, &backups, &data_dir);
         Ok(Planes {
             source,
             backups,
@@ -287,7 +290,8 @@ impl Planes {
             retained: source.watermarks.retained().clone(),
             memory: node.memory.clone(),
         };
-        let events = EventPlane::start(ends, node.clock.clone(), open_log(log, self.io))
+        let log = open_log(log, self.io, source.key.clone());
+        let events = EventPlane::start(ends, node.clock.clone(), log)
             .map_err(|e| cannot("cannot start the event plane", &e))?;
         // Only this function sets them.
         let _ = node.streams.set(Arc::new(events.streams()));
@@ -391,7 +395,46 @@ fn hold_log(cores: &[CoreEnds], shared: &Shared) -> LogHold {
     }
 }
 
-fn connect_consumers(node: &nodedb_transaction::node::Node, config: &Config, log_hold: LogHold) {
+/// Returns what a node does when it cannot tell whether a commit is durable.
+fn on_unknown_outcome(tenure: Option<Arc<Replica>>) -> impl Fn(&Failure) + Send + Sync {
+    move |failure: &Failure| {
+        // After a tenure nobody reads these cores any more, and the next leader knows the outcome.
+        if !tenure.as_ref().is_some_and(|replica| replica.is_over()) {
+            end_process("the outcome of a commit is unknown", failure);
+        }
+    }
+}
+
+fn connect_listeners(node: &Arc<nodedb_transaction::node::Node>, setup: &Setup) {
+    // The node was just made, so nothing is set yet.
+    let _ = node.shared().proxies.set(setup.config.proxies.clone());
+    if let Some(tls) = &setup.tls {
+        let _ = node.shared().tls.set(tls.clone());
+    }
+}
+
+/// Gives a node its access to files and tablespaces. A fork reaches no bucket, and changes no tablespace (F3).
+fn connect_files(node: &nodedb_transaction::node::Node, is_fork: bool) {
+    let buckets: OpenBucket = if is_fork {
+        isolation::no_bucket
+    } else {
+        bucket::for_files::open
+    };
+    let mut lake_files = LakeFiles::new(buckets);
+    lake_files.writes_wrong_bounds = crate::planted::writes_wrong_bounds();
+    lake_files.refusal = is_fork.then(|| fork::refusal("write to a tablespace"));
+    // The node was just made, so nothing is set yet.
+    let _ = node.files.set(Arc::new(FileTables::new(buckets)));
+    let _ = node.file_sets.set(Arc::new(lake_files));
+}
+
+/// Gives a node its clients for other servers, and its local models. The clients of a fork refuse every request (F3).
+fn connect_consumers(
+    node: &nodedb_transaction::node::Node,
+    config: &Config,
+    log_hold: LogHold,
+    is_fork: bool,
+) {
     let http = outbound::Http::new(config.consumers.outbound_allow.clone());
     // The node was just made, so nothing is set yet.
     let _ = node.sessions.consumers.log.set(log_hold);
@@ -399,9 +442,15 @@ fn connect_consumers(node: &nodedb_transaction::node::Node, config: &Config, log
         config.data_dir.join("models"),
         crate::memory::of_node(config) as usize,
     );
-    let models = crate::local_models::Models::new(http.clone(), folder, memory);
+    let hub = (!is_fork).then(|| http.clone());
+    let models = crate::local_models::Models::new(hub, folder, memory);
     let _ = node.sessions.consumers.local_models.set(Box::new(models));
-    let _ = node.sessions.consumers.outbound.set(Box::new(http));
+    let clients: Box<dyn Outbound> = if is_fork {
+        Box::new(isolation::Isolated(http))
+    } else {
+        Box::new(http)
+    };
+    let _ = node.sessions.consumers.outbound.set(clients);
 }
 
 pub(crate) fn log_start(config: &Config, layout: &Layout, addresses: Addresses) {
@@ -493,8 +542,8 @@ fn facts(setup: &Setup, shards: u16, key_seed: u64, layout: &Layout) -> NodeConf
 }
 
 /// Threads for relational plans.
-fn executor(config: &Config, cores: u16) -> Result<Executor> {
-    let files = temporary::files(config, cores)
+fn executor(config: &Config, data_dir: &DataDir, cores: u16) -> Result<Executor> {
+    let files = temporary::files(config, cores, data_dir.key.is_some())
         .map_err(|e| cannot("cannot use the folder for temporary files", &e))?;
     let config = ExecutorConfig {
         threads: usize::from((processors::count() / 2).clamp(1, 16)),
@@ -519,9 +568,9 @@ fn io_choice(setting: IoSetting) -> Result<IoChoice> {
 }
 
 /// How the event plane opens the logs: with files of its own, on its own thread.
-fn open_log(config: EventLogConfig, io: IoChoice) -> OpenEventLog {
+fn open_log(config: EventLogConfig, io: IoChoice, key: Option<Key>) -> OpenEventLog {
     Box::new(move || {
-        let io = run::open_io(io, None)?;
+        let io = run::open_io(io, key.as_ref(), None)?;
         let log = LogReader::open(config.clone(), io)?;
         Ok(Box::new(log) as Box<dyn EventLog>)
     })
@@ -573,6 +622,7 @@ fn next_epoch(wal: &Path) -> Result<u32> {
 fn start_cores(
     layout: &Layout,
     io: IoChoice,
+    key: Option<&Key>,
     template: &CoreConfig,
     ends: Vec<CoreEnds>,
     shared: &Shared,
@@ -587,6 +637,7 @@ fn start_cores(
         };
         let thread = ThreadConfig {
             io,
+            key: key.cloned(),
             pin_to: layout.pinning.of_core(core.0),
         };
         let tx = tx.clone();

@@ -9,6 +9,13 @@ fn is_planted(name: &str) -> bool {
     cfg!(debug_assertions) && std::env::var("NODEDB_TEST_FAULT").is_ok_and(|fault| fault == name)
 }
 
+/// Ends the process at once, as a kill would, if the test fault `point` is active.
+pub fn exit_at(point: &str) {
+    if is_planted(point) {
+        std::process::exit(137);
+    }
+}
+
 /// Lowers all size thresholds if `NODEDB_TEST_THRESHOLDS` is `low`, so that tests reach the code for large data with only a
 /// few rows.
 pub fn apply_thresholds() {

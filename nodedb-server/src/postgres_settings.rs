@@ -8,6 +8,7 @@ use nodedb_query::settings::server::Class::{self, Reload, Start};
 use nodedb_query::settings::server::{DERIVED, ServerSetting};
 
 use crate::config::Config;
+use crate::data_dir::fork;
 use crate::memory;
 
 /// The name, the value, its unit or an empty text, its type, the class that PostgreSQL gives it, and the description.
@@ -33,6 +34,7 @@ const ABSENT: &str = "NodeDB does not have this feature.";
 const ARCHIVE: &str = "The archive needs no command. The setting archive configures it.";
 const CHECKPOINTS: &str =
     "Has no effect. The amount of WAL and of dirty pages starts a checkpoint.";
+const FORK: &str = "The name of the fork that this server is, or an empty text.";
 const LOG: &str =
     "Has no effect. The settings log_file, log_format and log_level configure the log.";
 const LOGINS: &str =
@@ -228,7 +230,10 @@ fn setting(row: &Row<impl ToString>, is_public: bool) -> ServerSetting {
 
 pub(crate) fn describe(config: &Config) -> impl Iterator<Item = ServerSetting> + use<> {
     let constant = CONSTANT.iter().map(|row| setting(row, true));
+    let name = fork::name(&config.data_dir).unwrap_or_default();
+    let fork = ("ndb_fork", name, "", STRING, Start, FORK);
     constant
+        .chain([setting(&fork, true)])
         .chain(sizes(config).map(|row| setting(&row, true)))
         .chain(places(config).map(|row| setting(&row, false)))
 }

@@ -7,10 +7,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use nodedb_bridge::clock::TimeSource;
 use nodedb_query::settings::server::ServerSettings;
 use nodedb_transaction::node::Node;
+use nodedb_transaction::node::forks::Forks;
 use nodedb_transaction::node::monitor::{Host, HostState};
 
 use crate::certificate::Certificate;
 use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::data_dir::key::KeyReloader;
+use crate::forks::NodeForks;
 use crate::time::MachineTime;
 use crate::{log, memory, reload};
 
@@ -19,6 +23,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 pub(crate) struct Process {
     pub settings: Arc<ServerSettings>,
+    pub forks: Arc<NodeForks>,
     started_us: i64,
     state: Mutex<State>,
 }
@@ -26,6 +31,8 @@ pub(crate) struct Process {
 struct State {
     config: Config,
     certificate: Option<Certificate>,
+    /// `None` unless the data directory is encrypted.
+    keys: Option<KeyReloader>,
     /// The changed settings that wait for a restart.
     pending: Vec<&'static str>,
     /// When the configuration was last read, in microseconds since 1970.
@@ -39,6 +46,7 @@ impl Process {
         let memory = Some(memory::of_node(config));
         Arc::new(Process {
             settings: Arc::default(),
+            forks: NodeForks::new(config),
             started_us,
             state: Mutex::new(State {
                 config: Config {
@@ -46,6 +54,7 @@ impl Process {
                     ..config.clone()
                 },
                 certificate: None,
+                keys: None,
                 pending: Vec::new(),
                 loaded_us: started_us,
                 has_failed_reload: false,
@@ -64,10 +73,15 @@ impl Process {
     }
 
     /// Becomes the host of a new control plane, and publishes the settings with which it runs.
-    pub fn attach(self: &Arc<Self>, node: &Node) {
+    pub fn attach(self: &Arc<Self>, node: &Node, data_dir: &DataDir) {
         // A new control plane has no host yet.
         let _ = node.monitor.host.set(self.clone());
         let mut state = self.lock();
+        if state.keys.is_none()
+            && let (Some(key), Some(source)) = (data_dir.key.clone(), state.config.key.clone())
+        {
+            state.keys = Some(KeyReloader::new(key, source, data_dir.path.clone()));
+        }
         state.config.cores = Some(node.config.cores);
         state.config.shards = Some(node.config.shards);
         self.publish(&state);
@@ -85,6 +99,9 @@ impl Host for Process {
         let state = &mut *self.lock();
         // The log can be rotated and the certificate renewed even while the configuration file is bad.
         log::reopen();
+        if let Some(keys) = &mut state.keys {
+            keys.request();
+        }
         state.has_failed_reload = state.certificate.as_ref().is_some_and(|own| !own.reload());
         match reload::reload(&mut state.config) {
             Ok(pending) => {
@@ -100,12 +117,18 @@ impl Host for Process {
                 );
             }
         }
+        self.forks.reload(&state.config);
+    }
+
+    fn forks(&self) -> Arc<dyn Forks> {
+        self.forks.clone()
     }
 
     fn state(&self) -> HostState {
         let state = self.lock();
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let disk = rustix::fs::statvfs(&state.config.data_dir).ok();
+        let keys = state.keys.as_ref();
         HostState {
             started_us: self.started_us,
             resident_bytes: resident_bytes(&read("/proc/self/status")),
@@ -116,7 +139,10 @@ impl Host for Process {
                     .saturating_mul(own.f_frsize)
             }),
             disk_free_bytes: disk.map(|own| own.f_bavail.saturating_mul(own.f_frsize)),
-            has_failed_reload: state.has_failed_reload,
+            has_failed_reload: state.has_failed_reload || keys.is_some_and(KeyReloader::has_failed),
+            master_key: keys
+                .map(KeyReloader::file)
+                .map(|file| (file.master.to_string(), file.sealed_s)),
         }
     }
 }

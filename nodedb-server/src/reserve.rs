@@ -12,7 +12,8 @@ const DEFAULT_BYTES_MAX: u64 = 512 << 20;
 /// The default never exceeds this part of the file system.
 const SMALL_DISK_PART: u64 = 4;
 
-fn default_bytes(data_dir: &Path) -> u64 {
+/// The default size of the reserve on the file system that holds `data_dir`.
+pub fn default_bytes(data_dir: &Path) -> u64 {
     let disk =
         rustix::fs::statvfs(data_dir).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
     (disk / DISK_PART)

@@ -84,7 +84,11 @@ impl Sockets {
             |port: Option<u16>, flag| port.map(|port| bind(config, port, flag)).transpose();
         let pg = bind(config, config.pg_port, "--pg-port")?;
         let http = bind(config, config.http_port, "--http-port")?;
-        let native = bind(config, config.native_port, "--native-port")?;
+        // Each of the two ports serves both protocols, so they can be one. A fork has only that one.
+        let native = match config.native_port {
+            port if port != 0 && port == config.pg_port => duplicate(&pg)?,
+            port => bind(config, port, "--native-port")?,
+        };
         let resp = optional(config.resp_port, "--resp-port")?;
         let points = optional(config.points_port, "--points-port")?;
         let (directory, pg_port) = (config.unix_socket_dir.as_deref(), address_of(&pg)?.port());
@@ -114,9 +118,11 @@ impl Sockets {
         accept(&self.pg, pool, node, |stream, worker| {
             sql_ports::serve(stream, worker, Protocol::Postgres)
         })?;
-        accept(&self.native, pool, node, |stream, worker| {
-            sql_ports::serve(stream, worker, Protocol::Native)
-        })?;
+        if self.addresses.native != self.addresses.pg {
+            accept(&self.native, pool, node, |stream, worker| {
+                sql_ports::serve(stream, worker, Protocol::Native)
+            })?;
+        }
         if let Some(unix) = &self.unix {
             let socket = unix
                 .listener
@@ -169,6 +175,14 @@ fn accept(
 
 pub(crate) fn cannot(what: &str, error: &std::io::Error) -> Failure {
     Failure::new(SqlState::IoError, format!("{what}: {error}"))
+}
+
+/// The host and the port of `host`, `host:port` or `[v6]:port`.
+pub(crate) fn split_port(address: &str) -> (&str, Option<&str>) {
+    match address.rsplit_once(':') {
+        Some((host, port)) if !port.contains(']') => (host, Some(port)),
+        _ => (address, None),
+    }
 }
 
 /// Replaces a wildcard listen address with the loopback address, so that this machine can connect to it.

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use futures::future::LocalBoxFuture;
 use nodedb_transaction::catalog::object::Object;
-use nodedb_transaction::catalog::snapshot::RUN_REDIS_SCRIPTS;
+use nodedb_transaction::catalog::snapshot::{CREATE_FORK, RUN_REDIS_SCRIPTS};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::transaction::locks::table;
 use nodedb_types::DatabaseId;
@@ -22,8 +22,10 @@ use super::attempt::Definition;
 use super::change::DdlContext;
 use super::stop::Stop;
 
-/// The cluster version that introduced the predefined roles, except `pg_run_redis_scripts`.
+/// The cluster version that introduced the predefined roles, except `pg_run_redis_scripts` and `pg_create_fork`.
 const PREDEFINED_ROLES_VERSION: u16 = 4;
+/// The cluster version that introduced the role `pg_create_fork`.
+const CREATE_FORK_VERSION: u16 = 8;
 
 /// Ids from here on are no collections'.
 const DEFINITIONS: u32 = table::OF_DEFINITIONS;
@@ -202,10 +204,11 @@ impl DdlContext {
             && id != RUN_REDIS_SCRIPTS
             && let Some(role) = self.catalog().role_by_id(id)
         {
-            self.require_cluster_version(
-                PREDEFINED_ROLES_VERSION,
-                &format!("role \"{}\"", role.name),
-            )?;
+            let version = match id {
+                CREATE_FORK => CREATE_FORK_VERSION,
+                _ => PREDEFINED_ROLES_VERSION,
+            };
+            self.require_cluster_version(version, &format!("role \"{}\"", role.name))?;
         }
         let (lock, is_entitled) = (
             CollectionId(EXISTING_ROLES | id.0 & ID_MASK),

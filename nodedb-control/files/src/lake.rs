@@ -24,6 +24,8 @@ pub struct LakeFiles {
     stores: Arc<Stores>,
     /// A fault for tests: new file sets get upper bounds that are too low.
     pub writes_wrong_bounds: bool,
+    /// The error of every write and deletion, on a node that may only read.
+    pub refusal: Option<Failure>,
 }
 
 impl LakeFiles {
@@ -31,7 +33,12 @@ impl LakeFiles {
         LakeFiles {
             stores: Stores::new(buckets),
             writes_wrong_bounds: false,
+            refusal: None,
         }
+    }
+
+    fn check_writable(&self) -> Result<()> {
+        self.refusal.clone().map_or(Ok(()), Err)
     }
 }
 
@@ -63,6 +70,7 @@ impl FileSets for LakeFiles {
     }
 
     fn create(&self, location: &str, fields: Vec<Field>) -> Result<Box<dyn FileSetWriter>> {
+        self.check_writable()?;
         let folder = Folder::new(&self.stores, location)?;
         let mut writer = Writer::new(folder, fields, Sizes::default());
         writer.has_wrong_bounds = self.writes_wrong_bounds;
@@ -87,6 +95,7 @@ impl FileSets for LakeFiles {
     }
 
     fn remove(&self, location: &str) -> Result<()> {
+        self.check_writable()?;
         Folder::new(&self.stores, location)?.remove()
     }
 
@@ -95,6 +104,7 @@ impl FileSets for LakeFiles {
         location: &str,
         snapshot: &IcebergSnapshot,
     ) -> Result<IcebergMetadata> {
+        self.check_writable()?;
         iceberg::write_snapshot(&self.stores, location, snapshot)
     }
 

@@ -79,6 +79,10 @@ fn extensions_are_printed_as_they_were_written() {
         "SELECT sum(a) OVER (ORDER BY a ROWS 1 PRECEDING EXCLUDE CURRENT ROW) FROM u",
         "SELECT a FROM t, u FOR NO KEY UPDATE OF t, u",
         "INSERT INTO t (a) OVERRIDING SYSTEM VALUE VALUES (1)",
+        "CREATE FORK \"pr-42\" AS OF '2027-01-02 09:00+00' VALID FOR '1 day'",
+        "ALTER FORK f RESET",
+        "ALTER FORK f VALID FOR '1 week'",
+        "DROP FORK IF EXISTS f",
     ] {
         assert_eq!(printed(text), text);
     }
@@ -194,6 +198,8 @@ fn invalid_sql_is_a_syntax_error() {
         "42601",
         &[
             "CREATE NOTHING x",
+            "ALTER FORK f",
+            "CREATE FORK f VALID FOR '1 day' AS OF 5",
             "CREATE TOKEN ci",
             "CREATE TOKEN ci VALID FOR 30",
             "CREATE TOKEN ci VALID FOR '30 days' FOR ada",

@@ -12,6 +12,7 @@
 //! | [`explain`] | `EXPLAIN [ANALYZE]` |
 //! | [`key_operation`] | commands of protocols without SQL |
 //! | [`access_token`] | `CREATE TOKEN`, `DROP TOKEN`, `SHOW TOKENS` |
+//! | `fork` | `CREATE FORK`, `ALTER FORK`, `DROP FORK` |
 //! | [`transaction`] | transactions that clients begin and end |
 //! | [`cursor`], [`prepared`] | cursors, and statements that SQL prepares |
 //! | [`writable_cte`] | statements whose WITH clause writes |
@@ -45,6 +46,7 @@ mod document;
 pub mod end_user;
 pub mod execution;
 pub mod explain;
+mod fork;
 mod inner;
 pub mod kept;
 pub mod key_operation;

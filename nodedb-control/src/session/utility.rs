@@ -33,7 +33,7 @@ use super::execution::{Execution, Tag};
 use super::maintenance::{create_partitions, maintain_partitions};
 use super::routine::definition;
 use super::{
-    Session, access_token, backup, check, explain, plpgsql, schema, services, set_config,
+    Session, access_token, backup, check, explain, fork, plpgsql, schema, services, set_config,
     temporary, vacuum,
 };
 
@@ -157,6 +157,7 @@ impl Session {
                 Maintenance::CreatePartitions(..) | Maintenance::MaintainPartitions(_) => None,
                 Maintenance::CheckAudit => Some(check::audit_columns()),
                 Maintenance::Describe(_) => Some(describe_columns()),
+                Maintenance::Fork(ref statement) => fork::columns(statement),
                 Maintenance::ShowJobs => Some(job_columns()),
                 Maintenance::ShowCollections => Some(collections_columns()),
                 Maintenance::ShowStreams => Some(streams_columns()),
@@ -330,6 +331,12 @@ impl Session {
             }
             Maintenance::CheckAudit => check::check_audit(self, deadline).await,
             Maintenance::Describe(table) => self.describe(table),
+            Maintenance::Fork(statement) => {
+                self.check_alone(statement.tag())?;
+                self.check_leading(statement.tag())?;
+                let by = By::new(self.statement_context([].into(), deadline), self.activity());
+                Box::pin(fork::run(statement, self.who(), by)).await
+            }
             Maintenance::RefreshIceberg => schema::refresh_iceberg(self, deadline).await,
             Maintenance::ResumeJobs => self.resume_jobs(deadline).await,
             Maintenance::ShowJobs => self.show_jobs(),

@@ -14,6 +14,7 @@ use nodedb_transaction::catalog::system;
 use nodedb_transaction::execute::analyze;
 use nodedb_transaction::execute::vacuum::{self, Retained, Scope};
 use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::forks;
 use nodedb_transaction::node::space::{log_readers, sees_all_sizes};
 use nodedb_transaction::persist::{audit, file_sets};
 use nodedb_transaction::write::audit::By;
@@ -84,6 +85,7 @@ pub(super) async fn vacuum(
     };
     let retained = timed(session, deadline, vacuum::full(worker, &scopes)).await?;
     notices.extend(of_files(session, &retained));
+    notices.extend(of_forks(session));
     if owns_all {
         deadline.guard(sweep::for_vacuum(worker)).await?;
     }
@@ -174,6 +176,19 @@ fn of_files(session: &Session, retained: &Retained) -> Vec<Failure> {
         all.push(warning("on the other nodes of the cluster", hint));
     }
     all
+}
+
+/// Returns the warning about forks, if there are any. It names those that the role may see.
+fn of_forks(session: &Session) -> Option<Failure> {
+    let (all, who) = (forks::list(&session.worker.node.monitor), session.who());
+    let visible = all.iter().filter(|fork| forks::owns(&who, fork.owner));
+    let names = Vec::from_iter(visible.map(|fork| fork.name.as_str())).join(", ");
+    let warning = warning("in forks", "Drop or reset the forks.");
+    match (all.is_empty(), names.is_empty()) {
+        (true, _) => None,
+        (false, true) => Some(warning),
+        (false, false) => Some(warning.with_detail(format!("The forks include {names}."))),
+    }
 }
 
 /// Returns the warnings about file sets. They never change, so they keep the rows and columns that were erased since.

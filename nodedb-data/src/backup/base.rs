@@ -5,20 +5,21 @@
 
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::atomic::AtomicBool;
 
 use nodedb_types::{CommitTs, CoreId, Failure, Result, ShardId, SqlState};
 
 use super::contents::{Base, Contents, Listed, LogEnd, LogFile};
 use super::file::Reader;
 use super::log::{LogCopy, LogFiles};
-use super::make::{Cut, Source, Task, put_root};
+use super::make::{Cores, Cut, Source, Task, put_root};
 use super::name::Name;
 use super::objects::{Upload, piece_bytes, remove_where};
 use super::restore::stream_retention;
 use super::{Wanted, damaged};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
-use crate::verify::CopyCheck;
+use crate::verify::{CopyCheck, Verifier};
 use crate::wal::watermarks::Hold;
 
 /// How often a follower asks for its closed timestamp while that is older than its checkpoints.
@@ -42,16 +43,65 @@ pub async fn take(
     contents: &Contents,
     wanted: Wanted<'_>,
 ) -> Result<NewBase> {
-    if let Some(new) = try_take(io, task, contents, wanted, false).await? {
-        return Ok(new);
+    let attempt = async |avoids_damage| try_take(io, task, contents, wanted, avoids_damage).await;
+    despite_damage(&task.source, attempt).await
+}
+
+/// Runs `attempt`, which makes checkpoints and returns `None` if their log is damaged. It then runs once more, with the
+/// argument true.
+pub(super) async fn despite_damage<T>(
+    source: &Source,
+    attempt: impl AsyncFn(bool) -> Result<Option<T>>,
+) -> Result<T> {
+    if let Some(done) = attempt(false).await? {
+        return Ok(done);
     }
     // The cores have applied all that the log has lost. In new segments, their checkpoints need none of it (W5).
-    task.source.watermarks.retained().request_switch();
-    let new = try_take(io, task, contents, wanted, true).await?;
-    new.ok_or_else(|| {
+    source.watermarks.retained().request_switch();
+    attempt(true).await?.ok_or_else(|| {
         let what = "the log is damaged, or lacks records, since the checkpoints of the backup";
-        damaged(&task.source.data_dir.join("wal"), what)
+        damaged(&source.data_dir.join("wal"), what)
             .with_hint("An open transaction may need that log. Try again when it has ended.")
+    })
+}
+
+/// A checkpoint of every shard and the log since, which the cores keep while the guards last.
+pub(super) struct HeldBase {
+    verifier: Verifier,
+    pub roots: Vec<Root>,
+    /// For each root, the size of its file and the guard of its extents.
+    pub extents: Vec<(u64, Hold)>,
+    pub log_hold: Hold,
+    /// No checkpoint has a later commit.
+    since: CommitTs,
+    pub cut: Cut,
+}
+
+/// Makes and holds a checkpoint of every shard, and takes a timestamp that the log reaches.
+pub(super) async fn hold(
+    io: &Rc<IoHandle>,
+    source: &Source,
+    cores: &dyn Cores,
+    cancelled: &AtomicBool,
+) -> Result<HeldBase> {
+    let (log_hold, extent_hold) = (
+        source.watermarks.hold_log(),
+        source.watermarks.hold_extents(),
+    );
+    cores.checkpoint(cancelled)?;
+    let mut verifier = source.verifier(io);
+    let roots = source.open_store(&mut verifier).await?;
+    let extents = hold_roots(io, source, &roots).await?;
+    drop(extent_hold);
+    let clocks = roots.iter().map(|root| root.clock);
+    let since = clocks.max().unwrap_or_default();
+    Ok(HeldBase {
+        cut: cut_from(cores, cancelled, since)?,
+        verifier,
+        roots,
+        extents,
+        log_hold,
+        since,
     })
 }
 
@@ -74,21 +124,14 @@ async fn try_take(
         remove_where(&*task.objects, |name, _| name.base() >= Some(number))?;
     }
     let mut upload = Upload::begin(&task.objects)?;
-    let (log_hold, extent_hold) = (
-        source.watermarks.hold_log(),
-        source.watermarks.hold_extents(),
-    );
-    task.cores.checkpoint(&task.cancelled)?;
-    let mut verifier = source.verifier(io);
-    let roots = source.open_store(&mut verifier).await?;
-    let held = hold_roots(io, source, &roots).await?;
-    drop(extent_hold);
-    let since = roots
-        .iter()
-        .map(|root| root.clock)
-        .max()
-        .unwrap_or_default();
-    let cut = cut_from(task, since)?;
+    let HeldBase {
+        mut verifier,
+        roots,
+        extents,
+        log_hold,
+        since,
+        cut,
+    } = hold(io, source, &*task.cores, &task.cancelled).await?;
 
     let mut files = Contents::new(source.database);
     let name = |piece| Name::BaseLog {
@@ -116,7 +159,7 @@ async fn try_take(
     }
     drop(log_hold);
 
-    for (root, (size, hold)) in roots.iter().zip(held) {
+    for (root, (size, hold)) in roots.iter().zip(extents) {
         let path = source.shard_path(root.shard);
         let pages = verifier.check_pages(root.shard, wanted).await?;
         verifier.findings.require_none()?;
@@ -180,9 +223,9 @@ async fn hold_roots(
 }
 
 /// Returns a cut at `since` or later. A follower's checkpoints may hold commits that are not closed yet.
-fn cut_from(task: &Task, since: CommitTs) -> Result<Cut> {
+fn cut_from(cores: &dyn Cores, cancelled: &AtomicBool, since: CommitTs) -> Result<Cut> {
     for _ in 0..CUTS_MAX {
-        let cut = task.cores.cut(&task.cancelled, true)?;
+        let cut = cores.cut(cancelled, true)?;
         if cut.until >= since {
             return Ok(cut);
         }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use nodedb_types::Result;
 
 use super::contents::Sum;
+use crate::io::encrypted::SECTOR_BYTES;
 use crate::io::{AlignedBuf, FileId, IoError, IoErrorKind, IoHandle, OpenMode};
 
 /// The number of bytes that one read or write of a backup file transfers.
@@ -13,7 +14,7 @@ pub const WINDOW_BYTES: usize = 1 << 20;
 
 /// Most bytes that are written and not synced. A sync of another file on the same disk waits for
 /// them too.
-const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
+pub const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 
 /// A new file, which is written sequentially with a running checksum.
 pub struct NewFile {
@@ -54,6 +55,14 @@ impl NewFile {
             }
         }
         Ok(())
+    }
+
+    /// Adds zeros, so that the file has whole sectors after `trailer_bytes` more. Encryption needs that.
+    pub async fn pad(&mut self, trailer_bytes: usize) -> Result<()> {
+        // Only whole windows have been written.
+        let end = self.buf.len() + trailer_bytes;
+        let zeros = end.next_multiple_of(SECTOR_BYTES) - end;
+        self.put(&[0; SECTOR_BYTES][..zeros]).await
     }
 
     async fn flush(&mut self) -> Result<()> {

@@ -22,12 +22,12 @@ use crate::wal::codec::FRAME_ALIGNMENT;
 use crate::wal::retained::{LogGap, consecutive, expected_segments};
 use crate::wal::{
     Chain, ChainId, ChainReader, Frame, Position, RecordKind, WalError, all_logged_ends,
-    list_segments,
+    file_bytes, list_segments, segment_name,
 };
 
 /// Receives the frames that are copied, in the order of each chain.
 pub trait FrameSink {
-    fn add(&mut self, chain: ChainId, frame: &Frame) -> Result<()>;
+    fn add(&mut self, chain: ChainId, frame: &Frame) -> impl Future<Output = Result<()>>;
 }
 
 /// Gathers frames into the log files of a backup.
@@ -89,7 +89,7 @@ impl<'a> LogFiles<'a> {
 }
 
 impl FrameSink for LogFiles<'_> {
-    fn add(&mut self, chain: ChainId, frame: &Frame) -> Result<()> {
+    async fn add(&mut self, chain: ChainId, frame: &Frame) -> Result<()> {
         (self.wanted)()?;
         let (from, frame) = (frame.position(), frame.to_bytes());
         if self.frames.len() + frame.len() > piece_bytes() {
@@ -142,6 +142,24 @@ impl<'a> LogCopy<'a> {
         LogCopy { io, source, end }
     }
 
+    /// Makes the copy of each chain of this start begin at least `bytes` earlier, as far as those segments exist. Panics if
+    /// any WAL has been copied before.
+    pub async fn reach_back(&mut self, bytes: u64) -> Result<()> {
+        assert!(self.end.lsns.is_empty(), "nothing was copied before");
+        let wal = self.source.data_dir.join("wal");
+        let all = list_segments(self.io, &wal).await?;
+        for (id, start) in &mut self.end.chains {
+            let exists = |segment| all.get(id).is_some_and(|own| own.contains(&segment));
+            let (mut first, mut added) = (start.segment(), 0);
+            while added < bytes && first > 0 && exists(first - 1) {
+                first -= 1;
+                added += file_bytes(self.io, wal.join(segment_name(*id, first))).await?;
+            }
+            *start = Position::new(first, 0);
+        }
+        Ok(())
+    }
+
     /// Copies into the backup the WAL that is older than the backup's checkpoints but is still on disk. After a restore,
     /// change streams and consumers that were behind need it to catch up. Recovery does not need it, so it may have gaps.
     /// Panics if any WAL has been copied before.
@@ -150,7 +168,7 @@ impl<'a> LogCopy<'a> {
     /// first, and begins behind the last damage.
     pub async fn copy_retained(
         &mut self,
-        sink: &mut dyn FrameSink,
+        sink: &mut impl FrameSink,
         avoids_damage: bool,
     ) -> Result<Option<Vec<LogGap>>> {
         assert!(self.end.lsns.is_empty(), "nothing was copied before");
@@ -264,7 +282,7 @@ impl<'a> LogCopy<'a> {
 
     /// Copies into the backup the WAL that has become durable since the previous copy. Returns false if the backup's WAL
     /// would be incomplete: a needed segment is gone or damaged, or the WAL ends before the checkpoints in `roots`.
-    pub async fn extend(&mut self, sink: &mut dyn FrameSink, roots: &[Root]) -> Result<bool> {
+    pub async fn extend(&mut self, sink: &mut impl FrameSink, roots: &[Root]) -> Result<bool> {
         let (io, source) = (self.io, self.source);
         let wal = source.data_dir.join("wal");
         // The ends are read from segments that the backup may not need any more.
@@ -351,7 +369,7 @@ impl<'a> LogCopy<'a> {
     /// Copies a chain from a place up to its end. False when records are missing before it.
     async fn copy_chain(
         &mut self,
-        sink: &mut dyn FrameSink,
+        sink: &mut impl FrameSink,
         chain: Chain,
         from: Position,
     ) -> Result<bool> {
@@ -368,7 +386,7 @@ impl<'a> LogCopy<'a> {
                 Err(error) => return Err(error.into()),
             };
             assert!(frame.position() >= from, "no frame is copied twice");
-            sink.add(id, &frame)?;
+            sink.add(id, &frame).await?;
         }
         assert_eq!(
             Some(reader.end()),

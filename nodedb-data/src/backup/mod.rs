@@ -31,6 +31,7 @@ pub mod base;
 pub mod check;
 pub mod contents;
 pub(crate) mod file;
+pub mod fork;
 pub(crate) mod log;
 pub mod make;
 pub mod mark;

@@ -162,6 +162,7 @@ impl Backup {
             }
             file.put(&bytes).await?;
         }
+        file.pad(0).await?;
         file.finish().await?;
         root.ok_or_else(without_root)
     }
@@ -288,13 +289,13 @@ pub(super) async fn stream_retention(io: &Rc<IoHandle>, path: &Path, root: &Root
 
 /// A segment of the log that is being put together. Its file is open only during a write, because a run may have thousands
 /// of chains.
-struct Segment {
+pub(super) struct Segment {
     path: PathBuf,
-    end: Position,
+    pub end: Position,
 }
 
 impl Segment {
-    async fn create(io: &IoHandle, wal: &Path, chain: ChainId, number: u32) -> Result<Segment> {
+    pub async fn create(io: &IoHandle, wal: &Path, chain: ChainId, number: u32) -> Result<Segment> {
         let mode = OpenMode {
             create: Create::New,
             ..OpenMode::WRITE
@@ -308,7 +309,7 @@ impl Segment {
         Ok(Segment { path, end })
     }
 
-    async fn put(&mut self, io: &IoHandle, bytes: &[u8]) -> Result<()> {
+    pub async fn put(&mut self, io: &IoHandle, bytes: &[u8]) -> Result<()> {
         assert!(
             bytes.len().is_multiple_of(FRAME_ALIGNMENT),
             "the frames were checked when they were cut"
@@ -325,7 +326,7 @@ impl Segment {
         Ok(io.close(file).await?)
     }
 
-    async fn finish(self, io: &IoHandle) -> Result<()> {
+    pub async fn finish(self, io: &IoHandle) -> Result<()> {
         assert!(self.end.offset() > 0, "a restored segment has frames");
         let file = io.open(&*self.path, OpenMode::WRITE).await?;
         io.sync(file).await?;

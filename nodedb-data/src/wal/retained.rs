@@ -28,7 +28,7 @@ use crate::inventory;
 use crate::io::IoHandle;
 
 /// The bytes that stay of the consumed log. A reader must see from the segments before its position that nothing is missing.
-const CONSUMED_BYTES_KEPT: u64 = 16 << 20;
+pub(crate) const CONSUMED_BYTES_KEPT: u64 = 16 << 20;
 
 /// A position in each of some chains.
 pub type Ends = BTreeMap<ChainId, Position>;

@@ -18,6 +18,7 @@ use nodedb_data::backup::restorable::{Fresh, WholeFiles};
 use nodedb_data::backup::{Wanted, check_wanted};
 use nodedb_data::core::run::IoChoice;
 use nodedb_data::wal::reserve::Reserve;
+use nodedb_encryption::KeyId;
 use nodedb_files::location::Location;
 use nodedb_transaction::node::backups::StoredBackup;
 use nodedb_types::limits::HISTORIES_MAX;
@@ -29,7 +30,7 @@ use super::cores::NodeCores;
 use super::settings::BackupConfig;
 use super::storage::{Storage, replace_file, warn_of_skipped};
 use super::{Keys, TimedCommit, losses};
-use crate::data_dir::{random_word, with_io};
+use crate::data_dir::{fork, random_word, with_io};
 
 pub(super) const HISTORY: &str = "backups";
 /// After so many starts with other backups, a node no longer continues a run.
@@ -51,14 +52,15 @@ pub(crate) struct NodeBackups {
     /// The timestamp at which the last backup of this start ends.
     until: AtomicU64,
     gaps: AtomicU64,
-    whole: Mutex<BTreeMap<PathBuf, WholeFiles>>,
+    /// For each location, the files that were found whole, and the keys with which they were read.
+    whole: Mutex<BTreeMap<PathBuf, (WholeFiles, Vec<KeyId>)>>,
     /// The id of this start.
     start: u64,
     earlier_starts: Vec<Start>,
     /// The last LSNs that each loss has kept, if any was accepted before this start.
     pub losses: Vec<Vec<Lsn>>,
     io: IoChoice,
-    archive: OnceLock<Archive>,
+    pub(super) archive: OnceLock<Archive>,
     saving: Mutex<()>,
 }
 
@@ -122,6 +124,7 @@ impl NodeBackups {
     /// Starts the archive if one is configured. `node` is the id of this node in its cluster.
     pub fn start_archive(self: &Arc<Self>, node: Option<u64>) -> Result<()> {
         if let Some(location) = &self.config.archive {
+            self.keys.check_writable()?;
             self.publish(location, &Contents::default());
             let archive = Archive::start(self.clone(), location.clone(), node)?;
             assert!(self.archive.set(archive).is_ok(), "the archive starts once");
@@ -315,13 +318,16 @@ impl NodeBackups {
         writer.repair_manifest()?.iter().for_each(warn_of_damage);
         let all = || self.whole.lock().unwrap_or_else(PoisonError::into_inner);
         let location = writer.task.objects.location().to_owned();
-        let mut whole = all().remove(&location).unwrap_or_default();
+        let (known, keys) = (all().remove(&location), self.keys.ids());
+        // After a reload, a file may have a key that the operator has discarded.
+        let known = known.filter(|(_, before)| before.iter().all(|id| keys.contains(id)));
+        let mut whole = known.map(|(whole, _)| whole).unwrap_or_default();
         let damage = writer.find_damage(fresh.map(|fresh| (&mut whole, fresh)))?;
         let mut all = all();
         if all.len() >= LOCATIONS_MAX {
             all.pop_first();
         }
-        all.insert(location, whole);
+        all.insert(location, (whole, keys));
         Ok(damage.inspect(warn_of_damage))
     }
 
@@ -331,7 +337,7 @@ impl NodeBackups {
         contents: &Contents,
         wanted: Wanted<'_>,
     ) -> Result<NewBase> {
-        with_io(self.io, async |io| {
+        with_io(self.io, self.source.key.as_ref(), async |io| {
             base::take(io, task, contents, wanted).await
         })
     }
@@ -343,7 +349,7 @@ impl NodeBackups {
         new: Option<&NewBase>,
         is_periodic: bool,
     ) -> Result<Option<Cut>> {
-        let cut = with_io(self.io, async |io| {
+        let cut = with_io(self.io, self.source.key.as_ref(), async |io| {
             writer.continue_run(io, new, is_periodic).await
         })?;
         Ok(cut.inspect(|cut| self.note_stored(writer, *cut)))
@@ -352,7 +358,9 @@ impl NodeBackups {
     /// Begins a run with the base `new`, and reports the gap before it.
     pub(super) fn begin_run(&self, writer: &mut BackupWriter, new: &NewBase) -> Result<Cut> {
         let before = writer.contents.runs.last().map(|run| run.until);
-        let cut = with_io(self.io, async |io| writer.begin_run(io, new).await)?;
+        let cut = with_io(self.io, self.source.key.as_ref(), async |io| {
+            writer.begin_run(io, new).await
+        })?;
         self.note_stored(writer, cut);
         if let (Some(until), Some(base)) = (before, writer.contents.bases.last())
             && until < base.since
@@ -410,6 +418,9 @@ pub(super) fn report(writer: &mut BackupWriter) -> BackupReport {
 impl Backups for NodeBackups {
     fn make(&self, target: &str, cancelled: Arc<AtomicBool>) -> Result<BackupReport> {
         let (location, keys) = (Location::parse(target)?, self.keys.clone());
+        if matches!(location, Location::Bucket(_)) && fork::is_fork(&self.source.data_dir) {
+            return Err(fork::refusal("use a bucket"));
+        }
         if let Some(archive) = self.archive.get()
             && self.config.archive.as_ref() == Some(&location)
         {

@@ -19,8 +19,10 @@ use nodedb_data::backup::{check_wanted, damaged};
 use nodedb_files::location::{Location, Url};
 use nodedb_types::{Failure, Result, SqlState};
 
+use super::Warn;
 use super::encryption::{Encrypted, Keys};
 use crate::bucket::{Bucket, READ_BYTES_MAX};
+use crate::data_dir::key::Secret;
 use crate::data_dir::{self, random_word};
 
 /// The folder in which each node of a cluster has an archive of its own, named by its id.
@@ -46,6 +48,19 @@ impl Storage {
             keys,
             cancelled,
         }
+    }
+
+    /// Returns the storage for a command that has the secret of a data directory, and no key for backups. The backups there are
+    /// of an encrypted node with these master keys, or else of a plain node. Only the latter is told to `warn`.
+    pub fn with_secret(location: Location, secret: &Secret, warn: Warn<'_>) -> Result<Storage> {
+        let encrypted = Storage::new(location.clone(), Keys::of_secret(secret));
+        let plain = Storage::new(location, Keys::default());
+        // One choice for all files, so that no plain file can be slipped into an encrypted backup.
+        if !encrypted.backups()?.0.is_empty() || plain.backups()?.0.is_empty() {
+            return Ok(encrypted);
+        }
+        warn(format!("{} is not encrypted", plain.location));
+        Ok(plain)
     }
 
     fn join(&self, name: &str) -> Storage {
@@ -77,6 +92,7 @@ impl Storage {
         Ok(match &self.location {
             Location::Local(path) => self.with_keys(Folder {
                 path: path.clone(),
+                cancelled: self.cancelled.clone(),
                 _lock: None,
             }),
             Location::Bucket(url) => self.with_keys(self.prefix(url)?),
@@ -85,11 +101,13 @@ impl Storage {
 
     /// Creates and locks a folder, or checks that a bucket honours conditional writes.
     pub(super) fn for_writing(&self, data_dir: &Path) -> Result<Arc<dyn Objects>> {
+        self.keys.check_writable()?;
         match &self.location {
             Location::Local(path) => {
                 let (path, lock) = open_target(path, data_dir)?;
                 Ok(self.with_keys(Folder {
                     path,
+                    cancelled: self.cancelled.clone(),
                     _lock: Some(lock),
                 }))
             }
@@ -270,6 +288,8 @@ impl Objects for Prefix {
 
 struct Folder {
     path: PathBuf,
+    /// Once it is set, reads fail with 57014, as those of a bucket do.
+    cancelled: Arc<AtomicBool>,
     /// A writer holds this lock, so a file's version need not be compared.
     _lock: Option<File>,
 }
@@ -316,6 +336,7 @@ impl Objects for Folder {
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Object>> {
+        check_wanted(&self.cancelled)?;
         // A longer file is not one of a backup, and its beginning fails the checksum.
         let (path, range) = (self.path.join(name), range.unwrap_or(0..READ_BYTES_MAX));
         let read = File::open(&path).and_then(|mut file| {

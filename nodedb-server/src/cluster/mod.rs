@@ -17,6 +17,8 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use crate::backup::undone;
 use crate::config::Config;
+use crate::data_dir::key::{self, DirectoryKey, Key, Secret};
+use crate::sockets::split_port;
 use crate::{data_dir, sockets};
 
 pub use nodedb_bridge::replica::NodeInfo;
@@ -46,10 +48,10 @@ pub(crate) fn version_max() -> Result<u16> {
 
 /// Makes a stopped node the only member of a new cluster, after its old cluster has lost its majority. Returns the new join
 /// token.
-pub fn recover(data_dir: &Path) -> Result<String> {
-    node_id(data_dir)?;
+pub fn recover(data_dir: &Path, key: Option<&Key>) -> Result<String> {
+    node_id(data_dir, key)?;
     let _lock = data_dir::lock(data_dir)?;
-    let token = admin::recover(data_dir)?;
+    let token = admin::recover(data_dir, key)?;
     // The other nodes may have had later commits.
     undone::note(data_dir, undone::END_OF_LOG)?;
     Ok(token)
@@ -72,24 +74,32 @@ fn identity_path(data_dir: &Path) -> PathBuf {
 }
 
 /// Adds the node's identity to the inventory, so that a start also notices the loss of the whole Raft folder.
-fn require_identity(data_dir: &Path) -> Result<()> {
-    data_dir::with_io(IoChoice::Threads, async |io| {
+fn require_identity(data_dir: &Path, key: Option<&Key>) -> Result<()> {
+    data_dir::with_io(IoChoice::Threads, key, async |io| {
         Ok(inventory::complete(io, data_dir, &[identity_path(data_dir)]).await?)
     })
 }
 
-/// Locks the data directory of a cluster node. The directory may be empty if the node is about to join.
-pub(crate) fn lock(config: &Config) -> Result<File> {
-    if is_member(&config.data_dir) {
-        data_dir::lock(&config.data_dir)
-    } else {
-        data_dir::open_empty(&config.data_dir).map_err(|failure| match failure.code() {
-            SqlState::ObjectNotInPrerequisiteState => failure.with_hint(
-                "A node can join only with an empty data directory. To turn existing data into a cluster, run ndb cluster init.",
-            ),
-            _ => failure,
-        })
+/// Locks the data directory of a cluster node, and returns the lock and the key. The directory may be empty if the node is
+/// about to join. It is then encrypted if there is a `secret`, whatever the other nodes are.
+pub(crate) fn lock(
+    config: &Config,
+    secret: Option<&Secret>,
+) -> Result<(File, Option<DirectoryKey>)> {
+    let dir = &config.data_dir;
+    if is_member(dir) {
+        let key = DirectoryKey::unlock(dir, secret)?;
+        return Ok((data_dir::lock(dir)?, key));
     }
+    let lock = data_dir::open_empty(dir).map_err(|failure| match failure.code() {
+        SqlState::ObjectNotInPrerequisiteState => failure.with_hint(
+            "A node can join only with an empty data directory. To turn existing data into a cluster, run ndb cluster init.",
+        ),
+        _ => failure,
+    })?;
+    let key = secret.map(DirectoryKey::create);
+    key::prepare(dir, key.as_ref())?;
+    Ok((lock, key))
 }
 
 /// The socket on which this node listens for the other cluster nodes, and the address that they connect to.
@@ -99,7 +109,7 @@ pub(crate) struct PeerSocket {
 }
 
 /// Binds the port on which the other nodes connect. Joins the cluster if this node is not a member yet.
-pub(crate) fn bind_and_join(config: &Config) -> Result<PeerSocket> {
+pub(crate) fn bind_and_join(config: &Config, key: Option<&Key>) -> Result<PeerSocket> {
     let (settings, dir) = (&config.cluster, &config.data_dir);
     let bind = |port| sockets::bind(config, port, "--cluster-port");
     // If all nodes picked new ports at once, none would find another.
@@ -115,7 +125,7 @@ pub(crate) fn bind_and_join(config: &Config) -> Result<PeerSocket> {
     };
     let token = settings.join_token.as_deref().unwrap_or_default();
     match &settings.join {
-        Some(_) if is_member(dir) => admin::check_token(dir, token)?,
+        Some(_) if is_member(dir) => admin::check_token(dir, key, token)?,
         Some(other) => {
             tracing::info!(through = other, "joining a cluster");
             let own = NodeRecord {
@@ -124,19 +134,11 @@ pub(crate) fn bind_and_join(config: &Config) -> Result<PeerSocket> {
                 is_replica: settings.is_replica,
                 ..NodeRecord::default()
             };
-            admin::join(dir, other, token, &own)?;
+            admin::join(dir, key, other, token, &own)?;
         }
         None => {}
     }
     Ok(PeerSocket { listener, address })
-}
-
-/// The host and the port of `host`, `host:port` or `[v6]:port`.
-fn split_port(address: &str) -> (&str, Option<&str>) {
-    match address.rsplit_once(':') {
-        Some((host, port)) if !port.contains(']') => (host, Some(port)),
-        _ => (address, None),
-    }
 }
 
 /// The address at which other machines reach a socket.

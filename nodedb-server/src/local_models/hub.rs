@@ -14,6 +14,7 @@ use nodedb_types::{Failure, Result};
 use tokio::sync::Mutex;
 
 use super::blocking;
+use crate::data_dir::fork::refusal;
 
 const HUB: &str = "https://huggingface.co";
 /// The publisher of a model whose name has none.
@@ -28,7 +29,12 @@ const REDIRECTS_MAX: usize = 5;
 static DOWNLOADING: Mutex<()> = Mutex::const_new(());
 
 /// Returns the folder under `root` that holds the `files` of a model. Downloads them first if one is missing.
-pub async fn fetch(http: &Http, model: &str, files: &[&str], root: &Path) -> Result<PathBuf> {
+pub async fn fetch(
+    http: Option<&Http>,
+    model: &str,
+    files: &[&str],
+    root: &Path,
+) -> Result<PathBuf> {
     let (publisher, name) = model.split_once('/').unwrap_or((PUBLISHER, model));
     let is_name = |part: &str| {
         part.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -49,6 +55,7 @@ pub async fn fetch(http: &Http, model: &str, files: &[&str], root: &Path) -> Res
     if is_complete() {
         return Ok(folder);
     }
+    let http = http.ok_or_else(|| refusal("download a model"))?;
     let _alone = DOWNLOADING.lock().await;
     if is_complete() {
         return Ok(folder);

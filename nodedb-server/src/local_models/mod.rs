@@ -30,7 +30,8 @@ struct Kind<M> {
 }
 
 pub struct Models {
-    http: Http,
+    /// `None` on a node that downloads nothing.
+    http: Option<Http>,
     /// Where downloads are kept.
     folder: PathBuf,
     sentence_models: Kind<SentenceModel>,
@@ -42,7 +43,7 @@ pub struct Models {
 
 impl Models {
     /// `memory` is the memory of the server, in bytes.
-    pub fn new(http: Http, folder: PathBuf, memory: usize) -> Models {
+    pub fn new(http: Option<Http>, folder: PathBuf, memory: usize) -> Models {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let threads = Arc::new(Semaphore::new(processors.div_ceil(2)));
         Models {
@@ -69,7 +70,7 @@ impl Models {
             let folder = if Path::new(model).is_absolute() {
                 PathBuf::from(model)
             } else {
-                hub::fetch(&self.http, model, kind.files, &self.folder).await?
+                hub::fetch(self.http.as_ref(), model, kind.files, &self.folder).await?
             };
             let read = kind.read;
             let read_with_size = move || -> Result<(M, usize)> {

@@ -21,7 +21,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-cli",
-        "allocator ffi load render split words exit backup guard login serve cluster config doctor dump \
+        "allocator ffi load render split words exit key backup guard login serve cluster config doctor dump \
          embedded salvage shell fork demo generate manual mcp script transfer sql_file migrate schema",
     ),
     (
@@ -50,6 +50,7 @@ const ORDERS: &[(&str, &str)] = &[
          shard verify backup salvage emit set core",
     ),
     ("nodedb-data/reactor", "pace executor io"),
+    ("nodedb-encryption", "key file sealed temporary"),
     ("nodedb-control/dispatch", "collect route disk_quota"),
     (
         "nodedb-event",
@@ -91,7 +92,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-server",
         "data_dir verify local_models planted time bucket backup log_report log processors config certificate jobs memory \
-         lake unix_socket reserve sockets temporary traces postgres_settings reload process planes cluster salvage embedded node",
+         lake unix_socket reserve sockets temporary traces postgres_settings reload forks process planes cluster salvage embedded node",
     ),
     (
         "nodedb-event/services",

@@ -15,6 +15,7 @@ const PROVIDED: &[&str] = &[
     "ndb_consumers",
     "ndb_database_budgets",
     "ndb_file_sets",
+    "ndb_forks",
     "ndb_load",
     "ndb_nodes",
     "ndb_space",

@@ -643,9 +643,18 @@ pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
         let is_known = known.is_some_and(|known| known.fits(&password));
         (!is_known).then(|| Verifier::new(&password, salt))
     });
-    let Some(verifier) = new.await? else {
+    match new.await? {
+        Some(verifier) => set_verifier(worker, verifier).await,
+        None => Ok(()),
+    }
+}
+
+/// Gives the built-in superuser the password of this verifier. It writes nothing if the role has that verifier.
+pub async fn set_verifier(worker: &Rc<Worker>, verifier: Verifier) -> Result<()> {
+    let owner = worker.node.catalogs.shared().owner();
+    if owner.password.as_ref() == Some(&verifier) {
         return Ok(());
-    };
+    }
     let origin = Origin {
         database: None,
         protocol: Protocol::Native,

@@ -4,6 +4,7 @@ use sqlparser::ast::{Expr, ObjectName};
 use sqlparser::parser::Parser;
 
 use super::Statement;
+use super::fork::ForkStatement;
 use super::table::options;
 use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Literal, Print, Printer, items};
@@ -32,6 +33,8 @@ pub enum Maintenance {
     /// `CREATE PARTITIONS OF name FROM (time) TO (time)`.
     CreatePartitions(ObjectName, Box<[Expr; 2]>),
     Describe(ObjectName),
+    /// `CREATE FORK`, `ALTER FORK` or `DROP FORK`.
+    Fork(ForkStatement),
     /// `MAINTAIN PARTITIONS OF name`.
     MaintainPartitions(ObjectName),
     /// `REFRESH ICEBERG`: publishes a new snapshot of the database's Iceberg tables.
@@ -199,6 +202,7 @@ impl Print for Maintenance {
             }
             Maintenance::MaintainPartitions(table) => out.put(("MAINTAIN PARTITIONS OF ", table)),
             Maintenance::Describe(table) => out.put(("DESCRIBE TABLE ", table)),
+            Maintenance::Fork(statement) => out.put(statement),
             Maintenance::RefreshIceberg => out.put("REFRESH ICEBERG"),
             Maintenance::ResumeJobs => out.put("RESUME JOBS"),
             Maintenance::RotateKeys => out.put("ROTATE CLUSTER KEYS"),

@@ -20,6 +20,7 @@ pub mod cursor;
 mod data;
 pub mod database;
 pub mod end_user;
+pub mod fork;
 pub mod grant;
 pub mod index;
 pub mod indirect;

@@ -7,7 +7,7 @@ mod partitions;
 mod shared;
 mod types;
 
-pub use shared::RUN_REDIS_SCRIPTS;
+pub use shared::{CREATE_FORK, RUN_REDIS_SCRIPTS};
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::{Deref, DerefMut};

@@ -88,6 +88,11 @@ impl SessionTables for Registry {
                 monitor: self.node()?.monitor.clone(),
                 reader: reader.who.clone(),
             })),
+            "ndb_forks" => Some(Arc::new(super::forks::ForkTable {
+                monitor: self.node()?.monitor.clone(),
+                catalog: reader.snapshot.clone(),
+                reader: reader.who.clone(),
+            })),
             "ndb_load" => Some(Arc::new(super::load::LoadTable {
                 monitor: self.node()?.monitor.clone(),
                 reader: reader.who.clone(),

@@ -196,6 +196,8 @@ pub struct LogHold {
 /// commit, or may be creating a consumer or a stream that begins in the past. So a WAL position is consumed once the
 /// transactions that were open at it have ended, and all consumers have then passed that moment. Only the node that writes
 /// knows these transactions, so a follower releases nothing early.
+///
+/// A fork leaves out that WAL even if change streams retain it ([`Consumers::read_to`]).
 #[derive(Default)]
 pub struct ConsumedLog(Option<Candidate>);
 
@@ -219,15 +221,15 @@ impl ConsumedLog {
         let (logged, open) = (consumers.logged_bytes(), node.relations.holders());
         let catalogs = node.catalogs.snapshots();
         let mut streams = catalogs.iter().flat_map(|catalog| catalog.all_streams());
-        if streams.next().is_some() {
-            self.0 = None;
-            return;
-        }
+        let has_streams = streams.next().is_some();
         // A stopped consumer counts too, because it may be repaired.
         let readers = catalogs.iter().flat_map(|catalog| log_readers(catalog));
         let slowest = readers.map(|id| consumers.of(id).progress().saved).min();
         if let Some(consumed) = self.advance(logged, open, node.clock.now(), slowest) {
-            log.consumed.store(consumed, Ordering::Relaxed);
+            consumers.read_to.store(consumed, Ordering::SeqCst);
+            if !has_streams {
+                log.consumed.store(consumed, Ordering::Relaxed);
+            }
         }
     }
 
@@ -317,6 +319,9 @@ pub struct Consumers {
     /// The counters that tell the cores how much WAL to keep for events that consumers have not yet processed. The server
     /// sets this field at startup.
     pub log: OnceLock<LogHold>,
+    /// The WAL position before which no consumer will ever read, in bytes written since startup. A change stream may. It is
+    /// 0 until [`ConsumedLog`] has found one.
+    pub read_to: AtomicU64,
     /// The client for calls to external servers, such as webhook receivers and embedding APIs. It is set at startup.
     pub outbound: OnceLock<Box<dyn Outbound>>,
     /// The embedding models that run in this process. The server sets them at startup, if it was built with the local

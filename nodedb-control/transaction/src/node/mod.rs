@@ -11,6 +11,7 @@ pub mod cancel;
 pub mod cluster;
 pub mod consumers;
 pub mod extension_folder;
+pub mod forks;
 pub mod ids;
 pub mod job;
 pub mod ledger;

@@ -22,6 +22,7 @@ use nodedb_types::{Result, SqlState, Value};
 
 use super::activity::{Activity, Protocol};
 use super::backups::StoredBackups;
+use super::forks::Forks;
 use super::load::Samples;
 use super::statistics::{Counter, DatabaseCounters};
 use super::{Node, Worker};
@@ -36,6 +37,7 @@ pub trait Host: Send + Sync {
     /// Reads the configuration and the certificates again. What cannot be used is logged, and changes nothing.
     fn reload(&self);
     fn state(&self) -> HostState;
+    fn forks(&self) -> Arc<dyn Forks>;
 }
 
 /// The state of a node's process and disk. A figure is `None` if the operating system does not report it.
@@ -51,6 +53,8 @@ pub struct HostState {
     pub disk_free_bytes: Option<u64>,
     /// Whether the last reload could not use the configuration or the certificates.
     pub has_failed_reload: bool,
+    /// The id of the master key of an encrypted data directory, and since when it is in use, in seconds since 1970.
+    pub master_key: Option<(String, u64)>,
 }
 
 /// The measurements of a node since its start.

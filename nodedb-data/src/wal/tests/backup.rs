@@ -17,7 +17,11 @@ use nodedb_testing::TempDir;
 struct Arrival<'a>(&'a Cell<bool>);
 
 impl FrameSink for Arrival<'_> {
-    fn add(&mut self, _: crate::wal::ChainId, _: &crate::wal::Frame) -> nodedb_types::Result<()> {
+    async fn add(
+        &mut self,
+        _: crate::wal::ChainId,
+        _: &crate::wal::Frame,
+    ) -> nodedb_types::Result<()> {
         self.0.set(true);
         Ok(())
     }
@@ -58,6 +62,7 @@ fn a_segment_that_begins_while_another_chain_is_copied_is_found() {
     let source = Source {
         data_dir: data.0.clone(),
         manifest: String::new(),
+        key: None,
         database: DATABASE,
         epoch: wal.chain().id.epoch,
         shards: 1,

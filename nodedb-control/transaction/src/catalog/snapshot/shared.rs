@@ -13,11 +13,14 @@ use super::Snapshot;
 
 /// The id of the predefined role `pg_run_redis_scripts`. Its members may run Lua scripts over the Redis protocol.
 pub const RUN_REDIS_SCRIPTS: RoleId = RoleId(9001);
+/// The id of the predefined role `pg_create_fork`. Its members may create forks that expire.
+pub const CREATE_FORK: RoleId = RoleId(9002);
 
 /// The roles that every node has without a row in its catalog, each with the roles that it is a member of. They cannot
 /// log in, and cannot be changed or dropped.
 #[rustfmt::skip]
-const PREDEFINED: [(RoleId, &str, &[RoleId]); 7] = [
+const PREDEFINED: [(RoleId, &str, &[RoleId]); 8] = [
+    (CREATE_FORK, "pg_create_fork", &[]),
     (RoleId::MONITOR, "pg_monitor", &[RoleId::READ_ALL_SETTINGS, RoleId::READ_ALL_STATS, RoleId::STAT_SCAN_TABLES]),
     (RoleId::READ_ALL_DATA, "pg_read_all_data", &[]),
     (RoleId::READ_ALL_SETTINGS, "pg_read_all_settings", &[]),

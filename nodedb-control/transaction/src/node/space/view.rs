@@ -250,6 +250,7 @@ impl SpaceTable {
         for (name, bytes) in &all.files {
             let kind = match &**name {
                 "store" | "wal" => continue,
+                "forks" => "forks",
                 "raft" => "raft",
                 "reserve" => "reserve",
                 _ => "file",

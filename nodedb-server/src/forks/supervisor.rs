@@ -1,0 +1,296 @@
+//! The thread that keeps the processes of forks running, stops them while the disk is low, and drops expired forks.
+//!
+//! It starts with the first fork, and looks at all of them in rounds. It leaves a reserved fork to the thread of its
+//! reservation, unless the disk is low.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use nodedb_transaction::node::forks::Change;
+use nodedb_transaction::shutdown;
+use nodedb_types::{Failure, Result, SqlState};
+
+use super::child::{Child, Handover};
+use super::work::{Reservation, spawn};
+use super::{NodeForks, State};
+
+/// The pause between two rounds. It bounds what forks can write after the disk has become low.
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// The pause before a process is started again. It doubles each time that the process ends soon after its start.
+const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The longest pause before a process is started again, and the pause before a failed expiry is repeated.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How long a server that stops waits for the processes of its forks, and for cancelled work.
+const STOP_MAX: Duration = Duration::from_secs(10);
+/// The pause between two looks at a process that starts or stops.
+pub(super) const PROCESS_POLL: Duration = Duration::from_millis(5);
+
+#[derive(Default)]
+pub(super) enum Supervisor {
+    #[default]
+    NotStarted,
+    Running(JoinHandle<()>),
+    Stopped,
+}
+
+/// The process of one fork, and when to start it again.
+#[derive(Default)]
+pub(super) struct Process {
+    child: Option<Child>,
+    started: Option<Instant>,
+    /// Why there is no process.
+    failure: Option<Failure>,
+    /// When the last process has ended or could not start, and the pause from then on.
+    retry: Option<(Instant, Duration)>,
+    /// The sealed data key that the fork's directory is known to have.
+    stored_key: Vec<u8>,
+    /// When the expired fork was last tried to be dropped.
+    expired: Option<Instant>,
+}
+
+impl Process {
+    pub fn state(&self) -> &'static str {
+        match &self.child {
+            Some(child) if child.is_ready() => "running",
+            Some(_) => "starting",
+            None => "stopped",
+        }
+    }
+
+    pub fn id(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
+    pub fn error(&self) -> Option<String> {
+        (self.failure.as_ref()).map(|failure| failure.message().to_owned())
+    }
+
+    pub fn reload(&mut self) {
+        self.child.iter_mut().for_each(Child::reload);
+    }
+
+    /// Gives up the process. The caller must drop it after releasing the lock of the forks.
+    pub fn take(&mut self) -> Option<Child> {
+        self.stored_key.clear();
+        self.child.take()
+    }
+
+    /// Returns whether the process accepts clients. Fails with the reason if there is no process any more.
+    pub fn poll(&mut self, fork: &str) -> Result<bool> {
+        if let Some(how) = self.child.as_mut().and_then(Child::end) {
+            // It has been waited for, so this does not block.
+            drop(self.take());
+            self.fail(fork, format!("the process of the fork has ended ({how})"));
+        }
+        match &self.child {
+            Some(child) => Ok(child.is_ready()),
+            None => Err(self.failure.clone().unwrap_or_else(shutdown::stopping)),
+        }
+    }
+
+    fn fail(&mut self, fork: &str, message: String) {
+        tracing::warn!(fork, "{message}");
+        let has_lasted = (self.started.take()).is_some_and(|at| at.elapsed() > RETRY_PAUSE_MAX);
+        let pause = match self.retry {
+            Some((_, pause)) if !has_lasted => RETRY_PAUSE_MAX.min(2 * pause),
+            _ => RESTART_PAUSE_MIN,
+        };
+        self.retry = Some((Instant::now(), pause));
+        let failure = Failure::new(SqlState::ObjectNotInPrerequisiteState, message);
+        self.failure = Some(failure.with_hint("The server's log has the reason."));
+    }
+
+    fn is_due(&self) -> bool {
+        self.child.is_none() && self.retry.is_none_or(|(at, pause)| at.elapsed() >= pause)
+    }
+}
+
+impl NodeForks {
+    /// Starts the forks that the folder has. Call it once the node serves.
+    pub fn start(self: &Arc<Self>, is_embedded: bool) {
+        let mut state = self.lock();
+        state.is_embedded = is_embedded;
+        if !state.forks.is_empty()
+            && let Err(failure) = self.supervise(&mut state)
+        {
+            tracing::error!("the forks are not started: {failure}");
+        }
+    }
+
+    /// Starts the supervisor, unless it runs. Fails with 57P01 once the forks have been stopped.
+    pub(super) fn supervise(self: &Arc<Self>, state: &mut State) -> Result<()> {
+        match state.supervisor {
+            Supervisor::NotStarted => {
+                let forks = self.clone();
+                state.supervisor = Supervisor::Running(spawn(move || forks.run_rounds())?);
+                Ok(())
+            }
+            Supervisor::Running(_) => Ok(()),
+            Supervisor::Stopped => Err(shutdown::stopping()),
+        }
+    }
+
+    /// Cancels all work, and stops the processes of the forks. Call it before the planes stop.
+    pub fn stop(&self) {
+        let mut state = self.lock();
+        let supervisor = std::mem::replace(&mut state.supervisor, Supervisor::Stopped);
+        let mut children = Vec::new();
+        for entry in state.forks.values_mut() {
+            children.extend(entry.process.take());
+            if let Some(reserved) = &entry.reserved {
+                reserved.cancelled.store(true, Ordering::Relaxed);
+            }
+        }
+        drop(state);
+        children.iter_mut().for_each(Child::terminate);
+        if let Supervisor::Running(thread) = supervisor {
+            thread.thread().unpark();
+            // A panic has been reported by its thread.
+            let _ = thread.join();
+        }
+        let begun = Instant::now();
+        while begun.elapsed() < STOP_MAX {
+            children.retain_mut(|child| child.end().is_none());
+            if children.is_empty() && self.lock().forks.values().all(|own| own.reserved.is_none()) {
+                break;
+            }
+            // reason: the end of a process wakes no thread.
+            std::thread::sleep(PROCESS_POLL);
+        }
+        drop(children);
+        self.lock().folder_lock = Err(shutdown::stopping());
+    }
+
+    fn run_rounds(self: &Arc<Self>) {
+        while !matches!(self.lock().supervisor, Supervisor::Stopped) {
+            match self.folder.check_space() {
+                Ok(()) => {
+                    self.store_keys();
+                    self.drop_expired();
+                    self.start_due();
+                }
+                Err(failure) => {
+                    self.stop_all(&failure);
+                    self.drop_expired();
+                }
+            }
+            std::thread::park_timeout(ROUND_PAUSE);
+        }
+    }
+
+    /// Kills all processes and cancels all copies, so that the source keeps the rest of the disk.
+    fn stop_all(&self, why: &Failure) {
+        let (mut state, mut children) = (self.lock(), Vec::new());
+        for (fork, entry) in &mut state.forks {
+            if let Some(reserved) = &entry.reserved {
+                reserved.cancelled.store(true, Ordering::Relaxed);
+            }
+            if let Some(child) = entry.process.take() {
+                tracing::warn!(fork, hint = why.hint(), "a fork is stopped: {why}");
+                children.push(child);
+            }
+            entry.process.failure = entry.record.port.map(|_| why.clone());
+        }
+        drop(state);
+        drop(children);
+    }
+
+    /// Carries a rotation of the master key over to the directories of the forks. They have the source's data key, so the old
+    /// master key must not go on opening them.
+    fn store_keys(&self) {
+        let source = self.lock().source.clone();
+        let Some(key) = source.and_then(|own| own.key) else {
+            return;
+        };
+        let (sealed, mut outdated) = (key.file().bytes().to_vec(), Vec::new());
+        for (name, entry) in &mut self.lock().forks {
+            // A process writes these files too while it starts.
+            let is_busy = entry.reserved.is_some() || entry.process.state() == "starting";
+            if !is_busy && !entry.is_foreign && entry.process.stored_key != sealed {
+                entry.process.stored_key.clone_from(&sealed);
+                outdated.push(name.clone());
+            }
+        }
+        for fork in outdated {
+            if let Err(failure) = key.store(&self.folder.of(&fork)) {
+                tracing::warn!(fork, "a fork keeps an earlier master key: {failure}");
+            }
+        }
+    }
+
+    fn drop_expired(self: &Arc<Self>) {
+        let (now_us, mut expired) = (self.now_us(), Vec::new());
+        for (name, entry) in &mut self.lock().forks {
+            let tried = entry.process.expired;
+            if entry.record.expires_us.is_some_and(|us| us <= now_us)
+                && entry.reserved.is_none()
+                && tried.is_none_or(|at| at.elapsed() >= RETRY_PAUSE_MAX)
+            {
+                entry.process.expired = Some(Instant::now());
+                let reservation = Reservation::new(self, name, entry, Change::Drop);
+                expired.push((name.clone(), reservation));
+            }
+        }
+        for (fork, reservation) in expired {
+            tracing::info!(fork, "a fork has expired");
+            // Without a thread, a later round tries again.
+            let _ = spawn(move || {
+                if let Err(failure) = reservation.run() {
+                    tracing::warn!(fork, "an expired fork is not dropped yet: {failure}");
+                }
+            });
+        }
+    }
+
+    fn start_due(&self) {
+        let (now_us, mut state, mut due) = (self.now_us(), self.lock(), Vec::new());
+        for (name, entry) in (state.forks.iter_mut()).filter(|(_, own)| own.reserved.is_none()) {
+            let has_expired = entry.record.expires_us.is_some_and(|us| us <= now_us);
+            if entry.process.poll(name).is_err() && entry.process.is_due() && !has_expired {
+                due.push(name.clone());
+            }
+        }
+        // One in each round keeps the lock short.
+        let _ = due.iter().find(|name| self.launch(&mut state, name));
+    }
+
+    /// Starts the process of a fork that has none. Returns false if this server does not serve the fork. A failure is noted
+    /// in the fork's [`Process`].
+    pub(super) fn launch(&self, state: &mut State, name: &str) -> bool {
+        let entry = &state.forks[name];
+        let (Some(port), Some(source)) = (state.port_of(entry), &state.source) else {
+            return false;
+        };
+        if matches!(state.supervisor, Supervisor::Stopped) {
+            return true;
+        }
+        let owner = source
+            .node
+            .upgrade()
+            .map(|own| own.catalogs.shared().owner());
+        let password = owner.and_then(|role| role.password.as_ref().map(ToString::to_string));
+        let handover = Handover {
+            // A follower may not know the password yet.
+            requires_passwords: entry.record.requires_passwords || state.config.requires_passwords,
+            password,
+        };
+        let (dir, key) = (self.folder.of(name), source.key.as_ref());
+        let child = Child::start(&state.config, name, &dir, port, &handover, key);
+        let process = &mut state.forks.get_mut(name).expect("it was found").process;
+        debug_assert!(process.child.is_none(), "a fork has one process");
+        process.stored_key.clear();
+        match child {
+            Ok(child) => {
+                (process.child, process.failure) = (Some(child), None);
+                process.started = Some(Instant::now());
+            }
+            Err(error) => process.fail(
+                name,
+                format!("the process of the fork cannot start: {error}"),
+            ),
+        }
+        true
+    }
+}

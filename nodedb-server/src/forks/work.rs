@@ -1,0 +1,254 @@
+//! The work of a statement on one fork, on a thread of its own.
+//!
+//! A fork is reserved first, so at most one thread changes its directory, and the forks bound the threads (B1). The thread
+//! has an ordinary priority: while it clones, it holds a lock of the file system that the source's cores need (F4).
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+
+use futures::channel::oneshot;
+use nodedb_data::backup::check_wanted;
+use nodedb_transaction::node::forks::{AsOf, Change, Fork, MEMBER_VALIDITY_US_MAX, Work};
+use nodedb_transaction::shutdown;
+use nodedb_types::access::Authority;
+use nodedb_types::wall_time::shown;
+use nodedb_types::{Failure, Result, SqlState};
+
+use super::folder::{link_models, share_blocks};
+use super::record::Record;
+use super::supervisor::{PROCESS_POLL, Supervisor};
+use super::{Entry, NodeForks};
+use crate::backup::{ForkTarget, Moment};
+use crate::data_dir::io;
+use crate::planted;
+
+/// What the list of forks shows of a [`Reservation`].
+pub(super) struct Reserved {
+    pub change: Change,
+    pub cancelled: Arc<AtomicBool>,
+}
+
+/// The exclusive right to make one change to a fork. Dropping it takes the lock of the forks.
+pub(super) struct Reservation {
+    forks: Arc<NodeForks>,
+    name: String,
+    change: Change,
+    cancelled: Arc<AtomicBool>,
+    /// Whether the fork has a directory. Without one, it leaves the list when the reservation ends.
+    exists: bool,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        if self.exists {
+            self.with_entry(|entry| entry.reserved = None);
+        } else {
+            self.forks.lock().forks.remove(&self.name);
+        }
+    }
+}
+
+/// Cancels the work when nobody waits for it any more.
+struct Waiting(Arc<AtomicBool>);
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+pub(super) fn spawn(work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
+    let thread = std::thread::Builder::new().name("ndb-forks".to_owned());
+    thread.spawn(work).map_err(|error| {
+        let message = format!("could not start a thread for forks: {error}");
+        Failure::new(SqlState::InsufficientResources, message)
+    })
+}
+
+/// Fails with 22023 if a role that is no superuser would keep the data of a fork for more than a week (F5).
+pub(super) fn check_renewal(record: &Record, who: &Authority, until_us: i64) -> Result<()> {
+    let limit_us = record.created_us.saturating_add(MEMBER_VALIDITY_US_MAX);
+    if who.is_superuser || until_us <= limit_us {
+        return Ok(());
+    }
+    let message = format!("this fork must expire by {}", shown(limit_us));
+    Err(Failure::new(SqlState::InvalidParameterValue, message)
+        .with_detail(
+            "Only a superuser can keep a fork for more than a week after it was created or reset.",
+        )
+        .with_hint("Specify a shorter time, or reset the fork first."))
+}
+
+impl Reservation {
+    /// Reserves the fork `name`, whose entry in `forks` is `entry`.
+    pub fn new(
+        forks: &Arc<NodeForks>,
+        name: &str,
+        entry: &mut Entry,
+        change: Change,
+    ) -> Reservation {
+        assert!(entry.reserved.is_none(), "a fork has one reservation");
+        let cancelled = Arc::<AtomicBool>::default();
+        entry.reserved = Some(Reserved {
+            change,
+            cancelled: cancelled.clone(),
+        });
+        Reservation {
+            forks: forks.clone(),
+            name: name.to_owned(),
+            change,
+            cancelled,
+            exists: !matches!(change, Change::Create { .. }),
+        }
+    }
+
+    pub fn into_work(self) -> Work {
+        Box::pin(async move {
+            let _waiting = Waiting(self.cancelled.clone());
+            let (sender, result) = oneshot::channel();
+            // The reservation ends before the answer, so the client's next statement gets the fork. The client may be gone.
+            spawn(move || drop(sender.send(self.run())))?;
+            let lost = |_| Failure::internal("the thread of a fork ended unexpectedly");
+            result.await.map_err(lost)?
+        })
+    }
+
+    fn with_entry<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
+        let mut state = self.forks.lock();
+        let entry = state.forks.get_mut(&self.name);
+        change(entry.expect("a reserved fork stays in the list"))
+    }
+
+    /// Makes the change. Returns the fork as it is afterwards.
+    pub fn run(mut self) -> Result<Option<Fork>> {
+        let done = match self.change {
+            Change::Create { as_of, valid_us } => self.create(as_of, valid_us),
+            Change::Reset => self.reset(),
+            Change::Renew { valid_us } => self.renew(valid_us),
+            Change::Drop => self.remove(),
+        };
+        let done = done.and(self.forks.folder.remove_aside(&self.name));
+        done.map_err(|failure| self.explain(failure))?;
+        let state = self.forks.lock();
+        let describe = || (self.forks).describe(&state, &self.name, &state.forks[&self.name]);
+        Ok(self.exists.then(describe))
+    }
+
+    /// Replaces the error of a cancellation that the client has not asked for with its reason.
+    fn explain(&self, failure: Failure) -> Failure {
+        if failure.code() != SqlState::QueryCanceled {
+            return failure;
+        }
+        if matches!(self.forks.lock().supervisor, Supervisor::Stopped) {
+            return shutdown::stopping();
+        }
+        // A client that has cancelled does not wait for this. The space of the copy is free again by now.
+        let message = "the disk has too little free space for this fork";
+        Failure::new(SqlState::DiskFull, message)
+            .with_hint("Drop some forks, or free other disk space.")
+    }
+
+    fn create(&mut self, as_of: Option<AsOf>, valid_us: Option<i64>) -> Result<()> {
+        if self.forks.folder.of(&self.name).symlink_metadata().is_ok() {
+            let message = format!("the folder of forks already has an entry \"{}\"", self.name);
+            return Err(Failure::new(SqlState::DuplicateObject, message)
+                .with_hint("Choose another name, or move that entry away."));
+        }
+        let record = self.copy(as_of, valid_us)?;
+        self.install(record)?;
+        // The time counts from when the fork can be used.
+        let served = (self.serve()).and_then(|()| valid_us.map_or(Ok(()), |us| self.renew(us)));
+        served.or_else(|failure| self.remove().and(Err(failure)))
+    }
+
+    /// The old fork is served until the new copy is complete, and stays if that fails.
+    fn reset(&mut self) -> Result<()> {
+        let record = self.copy(None, None)?;
+        self.install(record)?;
+        self.serve()
+    }
+
+    fn renew(&self, valid_us: i64) -> Result<()> {
+        let mut record = self.with_entry(|entry| entry.record.clone());
+        record.expires_us = Some(self.forks.now_us() + valid_us);
+        record.write(&self.forks.folder.of(&self.name))?;
+        self.with_entry(|entry| entry.record = record);
+        Ok(())
+    }
+
+    fn remove(&mut self) -> Result<()> {
+        drop(self.with_entry(|entry| entry.process.take()));
+        self.forks.folder.retire(&self.name)?;
+        self.exists = false;
+        planted::exit_at("fork_dropping");
+        tracing::info!(fork = self.name, "a fork was dropped");
+        Ok(())
+    }
+
+    /// Makes a complete data directory beside the fork's own, and returns its record. Without `valid_us` the expiry stays.
+    fn copy(&self, as_of: Option<AsOf>, valid_us: Option<i64>) -> Result<Record> {
+        let (forks, folder) = (&self.forks, &self.forks.folder);
+        let state = forks.lock();
+        let (source, models) = (state.source.clone(), state.config.data_dir.join("models"));
+        drop(state);
+        let source = source.ok_or_else(shutdown::stopping)?;
+        let (Some(node), Some(backups)) = (source.node.upgrade(), source.backups.upgrade()) else {
+            return Err(shutdown::stopping());
+        };
+        let path = folder.prepare(&self.name)?;
+        let target = ForkTarget {
+            path: &path,
+            key: source.key.as_ref(),
+            cancelled: &self.cancelled,
+            check_space: &|| folder.check_space(),
+        };
+        let wanted = || check_wanted(&self.cancelled);
+        let share = |from: &Path, to: &Path, size| share_blocks(from, to, size, &wanted);
+        let past = |moment| backups.fork_past(&target, moment).map(|own| (own, false));
+        let (until, is_cloned) = match as_of {
+            None => backups.fork_present(&target, &node.sessions.consumers, &share)?,
+            Some(AsOf::Commit(commit)) => past(Moment::Commit(commit))?,
+            Some(AsOf::Time(us)) => past(Moment::Time(us))?,
+        };
+        planted::exit_at("fork_copied");
+        link_models(&models, &path.join("models")).map_err(|e| io("cannot copy", &models, &e))?;
+        let (old, now_us) = (self.with_entry(|own| own.record.clone()), forks.now_us());
+        let record = Record {
+            expires_us: valid_us.map(|us| now_us + us).or(old.expires_us),
+            requires_passwords: node.is_on_network.load(Ordering::Relaxed)
+                || node.catalogs.shared().owner().password.is_some(),
+            commit: until.commit.0,
+            as_of_us: until.unix_ms as i64 * 1000,
+            created_us: now_us,
+            is_cloned,
+            ..old
+        };
+        record.write(&path)?;
+        planted::exit_at("fork_recorded");
+        wanted().map(|()| record)
+    }
+
+    /// Makes the new copy the fork. That ends the process of an earlier one.
+    fn install(&mut self, record: Record) -> Result<()> {
+        drop(self.with_entry(|entry| entry.process.take()));
+        self.forks.folder.install(&self.name)?;
+        self.exists = true;
+        let (commit, is_cloned) = (record.commit, record.is_cloned);
+        tracing::info!(fork = self.name, commit, is_cloned, "a fork was made");
+        self.with_entry(|entry| entry.record = record);
+        Ok(())
+    }
+
+    /// Starts the fork's process, if it gets one, and waits until that accepts clients.
+    fn serve(&self) -> Result<()> {
+        let is_served = self.forks.launch(&mut self.forks.lock(), &self.name);
+        while is_served && !self.with_entry(|entry| entry.process.poll(&self.name))? {
+            check_wanted(&self.cancelled)?;
+            // reason: neither the readiness nor the end of a process wakes this thread.
+            std::thread::sleep(PROCESS_POLL);
+        }
+        Ok(())
+    }
+}
