@@ -38,6 +38,13 @@ export interface ConnectOptions {
   backup_log?: string;
   outbound_allow?: string;
   consumer_runners?: number;
+  /** Opens an encrypted data directory, or encrypts a new one. Each of the next three options can take its place. */
+  passphrase?: string;
+  passphrase_file?: string;
+  key_file?: string;
+  key_command?: string;
+  /** The key for backups. A directory with a passphrase needs it for `BACKUP`. */
+  backup_key_file?: string;
 }
 
 /** A name and its arguments: conditions for "and", "or" and "not", otherwise columns, "*" for the table, and "$1". */

@@ -200,3 +200,16 @@ test("what was acknowledged survives a kill, and close ends what waits", async (
   await db.close();
   assert.deepEqual(await Promise.all(waiting), [{ done: true, value: undefined }, "08003"]);
 });
+
+test("a passphrase encrypts a directory", async () => {
+  const data = path.join(scratch, "encrypted");
+  const passphrase = "open = sesame";
+  const first = await connect(data, { passphrase });
+  await first.query("CREATE TABLE t AS SELECT 'secret' AS word");
+  await first.close();
+  await assert.rejects(connect(data), { code: "28000" });
+  await assert.rejects(connect(data, { passphrase: "open barley" }), { code: "28P01" });
+  const again = await connect(data, { passphrase });
+  assert.deepEqual((await again.query("SELECT word FROM t")).rows, [{ word: "secret" }]);
+  await again.close();
+});

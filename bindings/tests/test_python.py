@@ -385,6 +385,19 @@ except nodedb.InternalError as error:
                 self.assertEqual(other.execute("SELECT current_database()").fetchone(), ("other",))
             self.assertRaises(nodedb.OperationalError, db.execute, "SELECT length(repeat('x', 120000000) || 'y')")
 
+    def test_an_encrypted_directory(self):
+        data, mark = folder() / "data", "q7Zk2Xw9Lp4Vb8Nc1Hs6"
+        with nodedb.connect(data, autocommit=True, passphrase="open sesame") as db:
+            db.execute(f"CREATE TABLE t AS SELECT '{mark}' AS word")
+        files = [path for path in data.rglob("*") if path.is_file() and path.parent.name != "reserve"]
+        self.assertFalse([path for path in files if mark.encode() in path.read_bytes()])
+        for options, sqlstate in [({}, "28000"), ({"passphrase": "open barley"}, "28P01")]:
+            with self.assertRaises(nodedb.Error) as raised:
+                nodedb.connect(data, **options)
+            self.assertEqual(raised.exception.sqlstate, sqlstate)
+        with nodedb.connect(data, passphrase="open sesame") as db:
+            self.assertEqual(db.execute("SELECT word FROM t").fetchone(), (mark,))
+
     def test_a_directory_that_is_renamed_while_it_is_open(self):
         data = folder() / "data"
         with nodedb.connect(data):

@@ -8,11 +8,13 @@ use clap::Args;
 use nodedb_client::{Client, Row};
 use nodedb_files::location::Location;
 use nodedb_server::backup::{self, Keys, Moment, Storage};
+use nodedb_server::data_dir::key::{DirectoryKey, Secret};
 use nodedb_types::Value;
 use nodedb_types::lineage::HistoryId;
 use nodedb_types::wall_time::shown;
 
 use crate::exit::Exit;
+use crate::key::KeyOptions;
 
 #[derive(Args)]
 pub struct Backup {
@@ -25,15 +27,20 @@ pub struct Backup {
 
 #[derive(Args)]
 struct KeyFile {
-    /// The file with the key of an encrypted backup
+    /// The file with the key of an encrypted backup; by default the key of the data directory is tried
     #[arg(long, value_name = "FILE", env = "NODEDB_BACKUP_KEY_FILE")]
     backup_key_file: Option<PathBuf>,
+    #[command(flatten)]
+    of_data_dir: KeyOptions,
 }
 
 impl KeyFile {
-    fn storage(&self, location: &Path) -> Result<Storage> {
-        let keys = Keys::read(self.backup_key_file.as_deref())?;
-        Ok(Storage::new(Location::parse(location)?, keys))
+    fn storage(&self, location: &Path, secret: Option<&Secret>) -> Result<Storage> {
+        let (file, location) = (self.backup_key_file.as_deref(), Location::parse(location)?);
+        Ok(match (file, secret) {
+            (None, Some(secret)) => Storage::with_secret(location, secret, &warn)?,
+            _ => Storage::new(location, Keys::read(file)?),
+        })
     }
 }
 
@@ -118,10 +125,19 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
         Some(text) => Moment::parse(text)?,
         None => Moment::Newest,
     };
-    let storage = restore.key.storage(&restore.backup)?;
-    let until = backup::restore(&storage, &restore.data_dir, moment, restore.history, &warn)?;
+    let secret = restore.key.of_data_dir.load()?;
+    let storage = restore.key.storage(&restore.backup, secret.as_ref())?;
+    let key = secret.as_ref().map(DirectoryKey::create);
+    let until = backup::restore(
+        &storage,
+        &restore.data_dir,
+        key.as_ref(),
+        moment,
+        restore.history,
+        &warn,
+    )?;
     // The other tables work, and the files may be put back later.
-    for problem in backup::missing_cold_files(&restore.data_dir) {
+    for problem in backup::missing_cold_files(&restore.data_dir, key.as_ref()) {
         warn(problem);
     }
     writeln!(
@@ -140,7 +156,8 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
 
 /// Runs `ndb backups`, which prints the periods that can be restored, for each history.
 pub fn list(list: &List) -> Result<Exit> {
-    let histories = backup::summaries(&list.key.storage(&list.backup)?, &warn)?;
+    let secret = list.key.of_data_dir.load()?;
+    let histories = backup::summaries(&list.key.storage(&list.backup, secret.as_ref())?, &warn)?;
     let mut out = std::io::stdout().lock();
     for history in &histories {
         if let Some(shared) = history.shared_until {
@@ -178,7 +195,14 @@ pub fn list(list: &List) -> Result<Exit> {
 
 /// Runs `ndb check`, which reads every byte of a directory and prints the problems that it finds.
 pub fn check(check: &Check) -> Result<Exit> {
-    let found = backup::check(&check.key.storage(&check.directory)?)?;
+    let (dir, secret) = (
+        &check.directory,
+        check.key.of_data_dir.secret(&check.directory)?,
+    );
+    let found = match backup::check_data_dir(dir, secret.as_ref())? {
+        Some(found) => found,
+        None => backup::check(&check.key.storage(dir, secret.as_ref())?)?,
+    };
     let mut out = std::io::stdout().lock();
     for problem in &found.problems {
         writeln!(out, "{problem}")?;

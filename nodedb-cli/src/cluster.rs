@@ -9,17 +9,22 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use nodedb_server::cluster;
+use nodedb_server::data_dir::key::{Key, data_key};
 use nodedb_server::log;
 use nodedb_server::node::init_cluster;
 use nodedb_types::role::OWNER;
 
+use crate::key::KeyOptions;
 use crate::login;
 
 #[derive(Args)]
+#[command(mut_args(|option| option.global(true)))]
 pub struct Cluster {
     /// The data directory of a node. Anyone who can read it can manage the cluster
-    #[arg(long, global = true, value_name = "DIR", default_value = crate::DATA_DIR, env = "NODEDB_DATA_DIR")]
+    #[arg(long, value_name = "DIR", default_value = crate::DATA_DIR, env = "NODEDB_DATA_DIR")]
     data_dir: PathBuf,
+    #[command(flatten)]
+    key: KeyOptions,
     #[command(subcommand)]
     action: Action,
 }
@@ -70,33 +75,45 @@ pub fn run(arguments: Cluster) -> Result<()> {
         ..log::LogConfig::default()
     })?;
     let (dir, mut out) = (&arguments.data_dir, std::io::stdout());
+    let options = &arguments.key;
+    let unlocked = match arguments.action {
+        Action::Local(_) | Action::Init { .. } | Action::Status { .. } => None,
+        // The commands themselves say that it is no node's directory.
+        _ if !cluster::is_member(dir) => None,
+        _ => options.unlock(dir)?,
+    };
+    let key = data_key(unlocked.as_ref());
     match arguments.action {
-        Action::Local(options) => local::run(&options)?,
-        Action::Init { shards } => print_token(&init_cluster(dir, shards)?)?,
-        Action::Token => writeln!(out, "{}", cluster::token(dir)?)?,
-        Action::Status { url } => status::print(dir, url.as_deref())?,
+        Action::Local(local) => local::run(&local, options)?,
+        Action::Init { shards } => {
+            print_token(&init_cluster(dir, options.secret(dir)?.as_ref(), shards)?)?
+        }
+        Action::Token => writeln!(out, "{}", cluster::token(dir, key)?)?,
+        Action::Status { url } => status::print(dir, options, url.as_deref())?,
         Action::Remove { node } => {
-            cluster::remove(dir, node)?;
+            cluster::remove(dir, key, node)?;
             writeln!(out, "node {node} is removed")?;
             writeln!(
                 std::io::stderr(),
                 "Its data directory still has the cluster's keys. Run ndb cluster rotate-keys to replace them."
             )?;
         }
-        Action::RotateKeys => rotate_keys(dir)?,
-        Action::Transfer { node } => writeln!(out, "node {} leads", cluster::transfer(dir, node)?)?,
+        Action::RotateKeys => rotate_keys(dir, key)?,
+        Action::Transfer { node } => {
+            writeln!(out, "node {} leads", cluster::transfer(dir, key, node)?)?
+        }
         Action::Passwd => {
-            cluster::set_password(dir, login::new_password(OWNER)?)?;
+            cluster::set_password(dir, key, login::new_password(OWNER)?)?;
             writeln!(out, "the password of {OWNER} is set")?;
         }
-        Action::Recover { .. } => print_token(&cluster::recover(dir)?)?,
+        Action::Recover { .. } => print_token(&cluster::recover(dir, key)?)?,
     }
     Ok(())
 }
 
 /// The standard output has only the new token, for scripts.
-fn rotate_keys(data_dir: &Path) -> Result<()> {
-    let (rotation, mut notes) = (cluster::rotate_keys(data_dir)?, std::io::stderr());
+fn rotate_keys(data_dir: &Path, key: Option<&Key>) -> Result<()> {
+    let (rotation, mut notes) = (cluster::rotate_keys(data_dir, key)?, std::io::stderr());
     writeln!(std::io::stdout(), "{}", rotation.token)?;
     writeln!(
         notes,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use nodedb_client::{Client, Dialer};
+use nodedb_server::data_dir::key::{KeySource, Secret};
 use nodedb_server::data_dir::served;
 use nodedb_server::embedded::EmbeddedNode;
 use nodedb_server::log::{self, LevelFilter, LogConfig};
@@ -17,7 +18,7 @@ use nodedb_types::Failure;
 use crate::serve::explained;
 
 /// Starts the log, and returns the settings of a node in `data_dir`.
-fn configure(data_dir: &Path, level: LevelFilter) -> Result<Config> {
+fn configure(data_dir: &Path, secret: Option<Secret>, level: LevelFilter) -> Result<Config> {
     log::start(&LogConfig {
         level,
         ..LogConfig::default()
@@ -31,6 +32,7 @@ fn configure(data_dir: &Path, level: LevelFilter) -> Result<Config> {
     }
     Ok(Config {
         data_dir: data_dir.to_owned(),
+        key: secret.map(KeySource::Given),
         pg_port: 0,
         http_port: 0,
         native_port: 0,
@@ -57,9 +59,9 @@ pub struct Embedded {
 
 impl Embedded {
     /// Starts a node inside this process. Creates `data_dir` if it does not exist.
-    pub async fn open(data_dir: &Path) -> Result<Embedded> {
+    pub async fn open(data_dir: &Path, secret: Option<Secret>) -> Result<Embedded> {
         // What would be a line of a server's log is of interest here only when something is wrong.
-        let config = configure(data_dir, LevelFilter::WARN)?;
+        let config = configure(data_dir, secret, LevelFilter::WARN)?;
         let node = EmbeddedNode::open(&config).map_err(|failure| with_server(failure, data_dir))?;
         let (url, dialer): (_, Dialer) = (
             format!("ndb://embedded/?pass={}", node.pass()),
@@ -100,15 +102,19 @@ pub struct Listening {
 
 impl Listening {
     /// Starts a node that lets nobody in without a password. Creates `data_dir` if it does not exist.
-    pub async fn open(data_dir: &Path, level: LevelFilter) -> Result<Listening> {
-        Listening::start(&configure(data_dir, level)?).await
+    pub async fn open(
+        data_dir: &Path,
+        secret: Option<Secret>,
+        level: LevelFilter,
+    ) -> Result<Listening> {
+        Listening::start(&configure(data_dir, secret, level)?).await
     }
 
     /// Starts a node that trusts local clients as `ndb serve` does. The caller must tell the user.
-    pub async fn open_to_local_users(data_dir: &Path) -> Result<Listening> {
+    pub async fn open_to_local_users(data_dir: &Path, secret: Option<Secret>) -> Result<Listening> {
         let config = Config {
             requires_passwords: false,
-            ..configure(data_dir, LevelFilter::WARN)?
+            ..configure(data_dir, secret, LevelFilter::WARN)?
         };
         Listening::start(&config).await
     }

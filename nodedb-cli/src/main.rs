@@ -13,6 +13,7 @@ mod ffi;
 mod fork;
 mod generate;
 mod guard;
+mod key;
 mod load;
 mod login;
 mod manual;
@@ -44,6 +45,7 @@ use nodedb_types::yield_point;
 
 use embedded::{Embedded, Listening};
 use exit::Exit;
+use key::KeyOptions;
 use load::source;
 use load::watch::{Interrupted, Progress};
 use render::Format;
@@ -77,6 +79,8 @@ struct Cli {
     data_dir: Option<PathBuf>,
     #[command(flatten)]
     statements: Statements,
+    #[command(flatten)]
+    key: KeyOptions,
 }
 
 #[derive(Subcommand)]
@@ -113,6 +117,8 @@ enum Command {
     Generate(generate::Generate),
     /// Set the password of a user
     Passwd(login::Passwd),
+    /// Change the key of an encrypted data directory
+    Key(key::Key),
     /// Create a cluster, show its nodes, or change them
     Cluster(cluster::Cluster),
     /// Load real data into a fresh node, ask one question over all engines, explain the answer
@@ -233,6 +239,8 @@ struct Import {
     mapping: load::mapping::MappingOptions,
     #[command(flatten)]
     placement: load::npy::Placement,
+    #[command(flatten)]
+    key: KeyOptions,
 }
 
 #[derive(Args)]
@@ -252,6 +260,8 @@ struct Demo {
     /// Where the demo's node keeps its data: a new folder, or that of an earlier demo
     #[arg(long, value_name = "DIR", default_value = DEMO_DIR)]
     data_dir: PathBuf,
+    #[command(flatten)]
+    key: KeyOptions,
 }
 
 fn main() -> ExitCode {
@@ -301,6 +311,7 @@ fn run(cli: Cli) -> Result<Exit> {
     let done = match cli.command {
         Some(Command::Serve(settings)) => serve::run(&settings),
         Some(Command::Cluster(arguments)) => cluster::run(arguments),
+        Some(Command::Key(arguments)) => key::run(arguments),
         Some(Command::Doctor(arguments)) => return doctor::run(&arguments),
         Some(Command::Config(arguments)) => config::run(&arguments),
         Some(Command::Completions(wanted)) => manual::completions(&wanted, Cli::command()),
@@ -368,7 +379,7 @@ fn run_client(mut cli: Cli) -> Result<Exit> {
                     return statements_at(&url, cli.statements).await;
                 }
                 let dir = cli.data_dir.unwrap_or_else(|| PathBuf::from(DATA_DIR));
-                let node = Embedded::open(&dir).await?;
+                let node = Embedded::open(&dir, cli.key.secret(&dir)?).await?;
                 let exit = statements(node.client().clone(), cli.statements).await?;
                 node.close()?;
                 Ok(exit)
@@ -459,6 +470,7 @@ async fn import_file(import: Import) -> Result<Exit> {
     if followed.is_none() && (import.follow || import.finish) {
         wrong_import("--follow and --finish need a source such as postgres://user@host/name")
     }
+    let data_dir = Path::new(DATA_DIR);
     let into = match (&import.into, transfer::is_database(&import.file)) {
         (Some(into), false) => into.clone(),
         (None, true) if !load::mapping::Mapping::new(&import.mapping)?.is_default() => {
@@ -471,7 +483,7 @@ async fn import_file(import: Import) -> Result<Exit> {
             return match followed {
                 Some(source) if import.finish => transfer::follow::finish(source, url).await,
                 Some(source) => transfer::follow::start(source, url).await,
-                None => transfer::run(&import.file, url, Path::new(DATA_DIR)).await,
+                None => transfer::run(&import.file, url, data_dir, &import.key).await,
             };
         }
         (Some(_), true) => wrong_import("--into cannot be used when importing a whole database"),
@@ -482,7 +494,7 @@ async fn import_file(import: Import) -> Result<Exit> {
     };
     let node = match &import.url {
         Some(_) => None,
-        None => Some(Embedded::open(Path::new(DATA_DIR)).await?),
+        None => Some(Embedded::open(data_dir, import.key.secret(data_dir)?).await?),
     };
     let client = match (&node, &import.url) {
         (Some(node), _) => node.client().clone(),
@@ -544,11 +556,12 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
     if demo.cluster {
         let mut dir = demo.data_dir.into_os_string();
         dir.push("-cluster");
-        demo::failover::run(dir.as_ref(), demo.full.as_deref(), demo.check).await?;
+        demo::failover::run(dir.as_ref(), &demo.key, demo.full.as_deref(), demo.check).await?;
         return Ok(Exit::Good);
     }
+    let secret = demo.key.secret(&demo.data_dir)?;
     if !(std::io::stdin().is_terminal() && std::io::stdout().is_terminal()) {
-        let node = Embedded::open(&demo.data_dir).await?;
+        let node = Embedded::open(&demo.data_dir, secret).await?;
         show_demo(node.client(), &demo).await?;
         let dir = demo.data_dir.display();
         writeln!(
@@ -558,7 +571,7 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
         node.close()?;
         return Ok(Exit::Good);
     }
-    let node = Listening::open_to_local_users(&demo.data_dir).await?;
+    let node = Listening::open_to_local_users(&demo.data_dir, secret).await?;
     show_demo(node.client(), &demo).await?;
     let addresses = node.addresses();
     writeln!(

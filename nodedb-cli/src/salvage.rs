@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
+use nodedb_server::data_dir::key::DirectoryKey;
 use nodedb_server::salvage::{Losses, LostRows, accept_loss, copy_readable};
 
 use crate::dump::{self, Dump};
 use crate::embedded::Listening;
 use crate::exit::Exit;
+use crate::key::KeyOptions;
 
 #[derive(Args)]
 pub struct Salvage {
@@ -23,6 +25,8 @@ pub struct Salvage {
     data_dir: PathBuf,
     /// A new folder for the dumps and the report
     output: PathBuf,
+    #[command(flatten)]
+    key: KeyOptions,
 }
 
 #[derive(Args)]
@@ -32,11 +36,14 @@ pub struct AcceptLoss {
     /// Change the data directory. Without this, the command only shows what it would give up
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    key: KeyOptions,
 }
 
 /// Runs `ndb accept-loss`. The exit code is 1 if the server still cannot start.
 pub fn accept(wanted: &AcceptLoss) -> Result<Exit> {
-    let loss = accept_loss(&wanted.data_dir, wanted.yes)?;
+    let key = wanted.key.unlock(&wanted.data_dir)?;
+    let loss = accept_loss(&wanted.data_dir, key.as_ref(), wanted.yes)?;
     let mut out = std::io::stdout().lock();
     if loss.problems.is_empty() {
         writeln!(out, "nothing is missing that a start needs")?;
@@ -68,19 +75,25 @@ pub fn accept(wanted: &AcceptLoss) -> Result<Exit> {
 
 /// The exit code is 1 if something is lost.
 pub async fn run(salvage: &Salvage) -> Result<Exit> {
-    let Salvage { data_dir, output } = salvage;
+    let (data_dir, output) = (&salvage.data_dir, &salvage.output);
+    let secret = salvage.key.secret(data_dir)?;
+    let key = DirectoryKey::unlock(data_dir, secret.as_ref())?;
     let made = fs::DirBuilder::new().mode(0o700).create(output);
     made.with_context(|| format!("cannot make the new folder {}", output.display()))?;
+    if key.is_some() {
+        eprintln!("ndb: WARNING: the dumps and the report are not encrypted");
+    }
     eprintln!("copying the readable rows");
     let copy = output.join("data");
     // The folder stays only if something was written to it.
-    let losses = copy_readable(data_dir, &copy).inspect_err(|_| drop(fs::remove_dir(output)))?;
+    let losses = copy_readable(data_dir, &copy, key.as_ref())
+        .inspect_err(|_| drop(fs::remove_dir(output)))?;
 
     let path = output.join("report.txt");
     report(&losses, true, BufWriter::new(File::create(&path)?))?;
     report(&losses, false, std::io::stdout())?;
     // Its warnings would be about the indexes and the log that the copy lacks. It may lack the superuser's password too.
-    let node = Listening::open(&copy, nodedb_server::log::LevelFilter::OFF).await;
+    let node = Listening::open(&copy, secret, nodedb_server::log::LevelFilter::OFF).await;
     let node = node.context("the catalog cannot be used, so only a backup can help")?;
     let dumped = dump_all(&node, output).await;
     node.close()?;

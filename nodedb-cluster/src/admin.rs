@@ -1,7 +1,7 @@
 //! Creating, joining and changing a cluster. These functions block.
 //!
 //! [`init`], [`join`] and [`recover`] change a data directory, whose lock the caller holds. The others ask the node
-//! that has the directory open, and prove their right with its certificate.
+//! that has the directory open, and prove their right with its certificate. `key` is the data key of an encrypted directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nodedb_bridge::replica::NodeInfo;
+use nodedb_encryption::Key;
 use nodedb_types::{Failure, Result, SqlState};
 use openraft::{EntryPayload, Membership};
 
@@ -44,16 +45,16 @@ fn refused(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
 }
 
-fn identity(data_dir: &Path) -> Result<Identity> {
-    Ok(keyring(data_dir)?.newest)
+fn identity(data_dir: &Path, key: Option<&Key>) -> Result<Identity> {
+    Ok(keyring(data_dir, key)?.newest)
 }
 
 /// Returns the id of the cluster that a data directory belongs to. A forced recovery gives it a new one.
-pub fn cluster_id(data_dir: &Path) -> Result<u64> {
-    Ok(identity(data_dir)?.cluster)
+pub fn cluster_id(data_dir: &Path, key: Option<&Key>) -> Result<u64> {
+    Ok(identity(data_dir, key)?.cluster)
 }
 
-fn keyring(data_dir: &Path) -> Result<Keyring> {
+fn keyring(data_dir: &Path, key: Option<&Key>) -> Result<Keyring> {
     if !is_member(data_dir) {
         let message = format!(
             "{} is not the data directory of a cluster node",
@@ -63,22 +64,22 @@ fn keyring(data_dir: &Path) -> Result<Keyring> {
             refused(message).with_hint("Specify the node's data directory with --data-dir.")
         );
     }
-    Keyring::read(&data_dir.join(FOLDER)).map_err(|error| failure(&error))
+    Keyring::read(&data_dir.join(FOLDER), key).map_err(|error| failure(&error))
 }
 
 /// The token with which a node joins the cluster of this data directory.
-pub fn token(data_dir: &Path) -> Result<String> {
-    Ok(identity(data_dir)?.token())
+pub fn token(data_dir: &Path, key: Option<&Key>) -> Result<String> {
+    Ok(identity(data_dir, key)?.token())
 }
 
 /// Returns the id of the cluster node that owns this data directory.
-pub fn node_id(data_dir: &Path) -> Result<NodeId> {
-    Ok(identity(data_dir)?.node)
+pub fn node_id(data_dir: &Path, key: Option<&Key>) -> Result<NodeId> {
+    Ok(identity(data_dir, key)?.node)
 }
 
 /// Fails with 55000 if the token belongs to a different cluster than this data directory.
-pub fn check_token(data_dir: &Path, token: &str) -> Result<()> {
-    let own = identity(data_dir)?.cluster;
+pub fn check_token(data_dir: &Path, key: Option<&Key>, token: &str) -> Result<()> {
+    let own = identity(data_dir, key)?.cluster;
     if Token::parse(token).is_none_or(|token| token.cluster == own) {
         return Ok(());
     }
@@ -119,14 +120,14 @@ fn alone(node: NodeId, version: u16) -> Membership<NodeId, NodeRecord> {
 
 /// Creates a new cluster with this data directory as node 1, and returns the join token. Fails with 55000 if the directory
 /// already belongs to a cluster. `version` becomes the active cluster version.
-pub fn init(data_dir: &Path, version: u16) -> Result<String> {
+pub fn init(data_dir: &Path, key: Option<&Key>, version: u16) -> Result<String> {
     if is_member(data_dir) {
         let message = format!("{} already belongs to a cluster", data_dir.display());
         return Err(refused(message).with_hint("Run ndb cluster token to print its join token."));
     }
     let create = || {
         let dir = new_folder(data_dir)?;
-        let log = open_log(data_dir)?;
+        let log = open_log(data_dir, key)?;
         // The data is the snapshot at entry 1. That entry is in no log, so every other node begins with a snapshot.
         let leader = LeaderId {
             term: 1,
@@ -150,7 +151,7 @@ pub fn init(data_dir: &Path, version: u16) -> Result<String> {
         let identity = Identity::create(1)?;
         ancestry::reset(&dir, &identity)?;
         let token = identity.token();
-        Keyring::first(identity, 0).write(&dir).map(|()| token)
+        Keyring::first(identity, 0).write(&dir, key).map(|()| token)
     };
     create().map_err(|error| failure(&error))
 }
@@ -159,9 +160,9 @@ pub fn init(data_dir: &Path, version: u16) -> Result<String> {
 ///
 /// All entries in this node's Raft log count as committed. The other nodes of the old cluster can no longer reach this
 /// node.
-pub fn recover(data_dir: &Path) -> Result<String> {
-    let node = identity(data_dir)?.node;
-    let log = open_log(data_dir).map_err(|error| failure(&error))?;
+pub fn recover(data_dir: &Path, key: Option<&Key>) -> Result<String> {
+    let node = identity(data_dir, key)?.node;
+    let log = open_log(data_dir, key).map_err(|error| failure(&error))?;
     let marks = log.marks();
     let Some(last) = log.last_log_id().max(marks.saved.log_id) else {
         return Err(refused("this node has not received any data"));
@@ -170,7 +171,7 @@ pub fn recover(data_dir: &Path) -> Result<String> {
         // The identity comes first. Else the old nodes could take the new entry from a node that was interrupted.
         let identity = Identity::create(node)?;
         let dir = data_dir.join(FOLDER);
-        Keyring::first(identity.clone(), last.index + 1).write(&dir)?;
+        Keyring::first(identity.clone(), last.index + 1).write(&dir, key)?;
         let term = marks.vote.map_or(0, |vote| vote.leader_id.term);
         let vote = Vote::new(term.max(last.leader_id.term) + 1, node);
         let is_behind = log.last_log_id() < Some(last);
@@ -247,7 +248,13 @@ async fn fetch_authority(address: &str, version_max: u16) -> io::Result<(Vec<u8>
 
 /// Joins an empty data directory to a cluster as a new node. `address` is an existing member. `own` describes the new node,
 /// with the highest cluster version that it supports. The node receives its data after it is started.
-pub fn join(data_dir: &Path, address: &str, token: &str, own: &NodeRecord) -> Result<()> {
+pub fn join(
+    data_dir: &Path,
+    key: Option<&Key>,
+    address: &str,
+    token: &str,
+    own: &NodeRecord,
+) -> Result<()> {
     let token = Token::parse(token).ok_or_else(|| {
         Failure::new(SqlState::InvalidParameterValue, "the join token is invalid")
             .with_hint("Run ndb cluster token on any node of the cluster to print the token.")
@@ -288,18 +295,18 @@ pub fn join(data_dir: &Path, address: &str, token: &str, own: &NodeRecord) -> Re
         Response::JoinedWithKeyring(keyring) => *keyring,
         other => return Err(refused(other.unexpected().to_string())),
     };
-    keyring.write(&dir).map_err(|error| failure(&error))
+    keyring.write(&dir, key).map_err(|error| failure(&error))
 }
 
-fn ask(data_dir: &Path, request: &Request) -> Result<Response> {
-    let identity = &identity(data_dir)?;
+fn ask(data_dir: &Path, key: Option<&Key>, request: &Request) -> Result<Response> {
+    let identity = &identity(data_dir, key)?;
     let not_running = |_| refused(format!("the node of {} is not running", data_dir.display()));
     let address: String =
         read_file(&data_dir.join(FOLDER).join(ADDRESS_FILE)).map_err(not_running)?;
     std::net::TcpStream::connect(&address).map_err(not_running)?;
     let ask = |node, address: String| async move {
         // The node may take new keys between two attempts.
-        let keyring = Keyring::read(&data_dir.join(FOLDER))?;
+        let keyring = Keyring::read(&data_dir.join(FOLDER), key)?;
         let connector = keyring.newest.connector(keyring.generation)?;
         let hello = Hello::Member {
             node: identity.node,
@@ -314,46 +321,48 @@ fn ask(data_dir: &Path, request: &Request) -> Result<Response> {
 }
 
 /// Returns the cluster's members as the node of this data directory knows them. It works without a leader.
-pub fn status(data_dir: &Path) -> Result<Vec<NodeInfo>> {
-    match ask(data_dir, &Request::Nodes)? {
+pub fn status(data_dir: &Path, key: Option<&Key>) -> Result<Vec<NodeInfo>> {
+    match ask(data_dir, key, &Request::Nodes)? {
         Response::Nodes(members) => Ok(describe(members)),
         other => Err(refused(other.unexpected().to_string())),
     }
 }
 
 /// Permanently removes a node from the cluster. Fails with 55000 unless a majority of the remaining nodes is reachable.
-pub fn remove(data_dir: &Path, node: NodeId) -> Result<()> {
-    ask(data_dir, &Request::Remove(node)).map(drop)
+pub fn remove(data_dir: &Path, key: Option<&Key>, node: NodeId) -> Result<()> {
+    ask(data_dir, key, &Request::Remove(node)).map(drop)
 }
 
 /// Replaces the cluster's certificate authority, all node certificates and the join token.
-pub fn rotate_keys(data_dir: &Path) -> Result<Rotation> {
-    match ask(data_dir, &Request::RotateKeys)? {
+pub fn rotate_keys(data_dir: &Path, key: Option<&Key>) -> Result<Rotation> {
+    match ask(data_dir, key, &Request::RotateKeys)? {
         Response::Rotated(rotation) => Ok(rotation),
         other => Err(refused(other.unexpected().to_string())),
     }
 }
 
 /// Sets the superuser's password, without requiring the old one.
-pub fn set_password(data_dir: &Path, password: String) -> Result<()> {
-    ask(data_dir, &Request::SetPassword(password)).map(drop)
+pub fn set_password(data_dir: &Path, key: Option<&Key>, password: String) -> Result<()> {
+    ask(data_dir, key, &Request::SetPassword(password)).map(drop)
 }
 
 /// Transfers the leadership to the node `to`, or else to the most suitable other node. Returns the new leader.
-pub fn transfer(data_dir: &Path, to: Option<NodeId>) -> Result<NodeId> {
+pub fn transfer(data_dir: &Path, key: Option<&Key>, to: Option<NodeId>) -> Result<NodeId> {
     let leader = || {
-        let leader = status(data_dir)?.into_iter().find(|n| n.role == "leader");
+        let leader = status(data_dir, key)?
+            .into_iter()
+            .find(|n| n.role == "leader");
         Result::Ok(leader.map(|node| node.id))
     };
     let (before, began) = (leader()?, Instant::now());
-    ask(data_dir, &Request::Transfer(to))?;
+    ask(data_dir, key, &Request::Transfer(to))?;
     let (mut asked, mut refusal) = (Instant::now(), None);
     while began.elapsed() < TRANSFER_MAX {
         match leader()? {
             Some(now) if Some(now) == to || to.is_none() && Some(now) != before => return Ok(now),
             // A transfer only starts an election. If the successor is slow, another node wins it.
             Some(_) if asked.elapsed() >= TRANSFER_AGAIN => {
-                refusal = ask(data_dir, &Request::Transfer(to)).err();
+                refusal = ask(data_dir, key, &Request::Transfer(to)).err();
                 asked = Instant::now();
             }
             // reason: an election takes a while.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use nodedb_encryption::Key;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use ring::digest::{SHA256, digest};
 use serde::de::DeserializeOwned;
@@ -229,10 +230,27 @@ fn connector(
     Ok(Arc::new(config).into())
 }
 
-/// Replaces a small file atomically. Only its owner may read it.
+/// Replaces a small file that holds no secret atomically. Only its owner may read it.
 pub fn write_file<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
+    write_sealed(path, None, value)
+}
+
+pub fn read_file<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
+    read_sealed(path, None)
+}
+
+/// A sealed file is bound to its name.
+fn context(path: &Path) -> &[u8] {
+    path.file_name().unwrap_or_default().as_encoded_bytes()
+}
+
+/// Replaces a small file as [`write_file`] does. With the data key of an encrypted directory, the file is sealed (K1).
+pub fn write_sealed<T: Serialize>(path: &Path, key: Option<&Key>, value: &T) -> io::Result<()> {
     let mut bytes = encode(value, FILE_HEAD.to_vec());
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+    if let Some(key) = key {
+        bytes = key.seal(context(path), &bytes, Vec::new());
+    }
     let aside = path.with_extension("new");
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
@@ -243,14 +261,16 @@ pub fn write_file<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     File::open(path.parent().expect("it is in a folder"))?.sync_all()
 }
 
-pub fn read_file<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
-    let bytes = fs::read(path)?;
+pub fn read_sealed<T: DeserializeOwned>(path: &Path, key: Option<&Key>) -> io::Result<T> {
+    let damaged = || invalid(format!("{} is damaged", path.display()));
+    let mut bytes = fs::read(path)?;
+    if let Some(key) = key {
+        bytes = key.open(context(path), bytes).ok_or_else(damaged)?;
+    }
     let checked = bytes.split_last_chunk();
     let checked = checked.filter(|(head, crc)| crc32c::crc32c(head).to_le_bytes() == **crc);
-    match checked.and_then(|(head, _)| head.strip_prefix(&FILE_HEAD)) {
-        Some(value) => decode(value),
-        None => Err(invalid(format!("{} is damaged", path.display()))),
-    }
+    let value = checked.and_then(|(head, _)| head.strip_prefix(&FILE_HEAD));
+    decode(value.ok_or_else(damaged)?)
 }
 
 /// The name of the file that stores the running node's listening address for other nodes.

@@ -22,11 +22,12 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use nodedb_encryption::Key;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ServerConfig;
 
-use crate::identity::{FILE, Identity, read_file, write_file};
+use crate::identity::{FILE, Identity, read_sealed, write_sealed};
 use crate::types::{Members, NodeId, decode, encode, invalid};
 use crate::version::{Generation, NodeRecord, Offer};
 
@@ -61,13 +62,13 @@ impl Keyring {
         }
     }
 
-    pub fn read(dir: &Path) -> io::Result<Keyring> {
+    pub fn read(dir: &Path, key: Option<&Key>) -> io::Result<Keyring> {
         let path = dir.join(FILE);
-        read_file(&path).or_else(|_| Ok(Keyring::first(read_file(&path)?, 0)))
+        read_sealed(&path, key).or_else(|_| Ok(Keyring::first(read_sealed(&path, key)?, 0)))
     }
 
-    pub fn write(&self, dir: &Path) -> io::Result<()> {
-        write_file(&dir.join(FILE), self)
+    pub fn write(&self, dir: &Path, key: Option<&Key>) -> io::Result<()> {
+        write_sealed(&dir.join(FILE), key, self)
     }
 
     /// All generations, newest first.

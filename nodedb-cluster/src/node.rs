@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::flow::Flow;
 use nodedb_bridge::replica::{Difference, NO_MAJORITY, NodeInfo, RaftEnds};
+use nodedb_encryption::Key;
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 use openraft::{SnapshotPolicy, StepDownPolicy};
 use tokio::net::{TcpListener, TcpStream};
@@ -39,6 +40,8 @@ const READ_POINT_MAX: Duration = Duration::from_secs(5);
 
 pub struct ClusterConfig {
     pub data_dir: PathBuf,
+    /// The data key, if the directory is encrypted.
+    pub key: Option<Key>,
     /// The socket on which this node listens for the other nodes.
     pub listener: std::net::TcpListener,
     pub address: String,
@@ -100,10 +103,11 @@ pub fn failure(error: &io::Error) -> Failure {
 
 /// Opens the Raft log of a data directory. If a crash interrupted the installation of a Raft snapshot, this also
 /// finishes the installation.
-pub fn open_log(data_dir: &Path) -> io::Result<RaftLog> {
+pub fn open_log(data_dir: &Path, key: Option<&Key>) -> io::Result<RaftLog> {
     let log = RaftLog::open(
         &data_dir.join(crate::FOLDER),
         &data_dir.join(crate::LOG_END_FILE),
+        key,
     )?;
     snapshot::complete(data_dir, &log)?;
     Ok(log)
@@ -135,8 +139,8 @@ fn raft_config() -> openraft::Config {
 
 fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
     let dir = config.data_dir.join(crate::FOLDER);
-    let keyring = Keyring::read(&dir)?;
-    let log = open_log(&config.data_dir)?;
+    let keyring = Keyring::read(&dir, config.key.as_ref())?;
+    let log = open_log(&config.data_dir, config.key.as_ref())?;
     let saved = log.marks().saved;
     if saved.log_id.is_none() && config.data_dir.join("manifest").try_exists()? {
         return Err(crate::types::invalid("its files are missing"));

@@ -56,7 +56,7 @@ fn take_keys(shared: &Shared, members: Arc<Members>) -> io::Result<()> {
     let before = shared.trust();
     let changed = before.keyring.following(&members)?;
     if let Some(keyring) = &changed {
-        keyring.write(&shared.data_dir.join(crate::FOLDER))?;
+        keyring.write(&shared.data_dir.join(crate::FOLDER), shared.log.key())?;
     }
     let keyring = changed.unwrap_or_else(|| before.keyring.clone());
     let generation = keyring.generation;

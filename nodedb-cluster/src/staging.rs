@@ -3,12 +3,15 @@
 //! `raft/incoming-progress` says how many pieces of which transfer are durable there. So a transfer is resumed after a
 //! broken connection, and after a restart of the receiver. That file is removed before the others change in any other way.
 //! All calls block.
+//!
+//! Pieces arrive in clear, inside TLS. An encrypted node encrypts each with its own key before it writes it (K1).
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 
+use nodedb_encryption::{FileCipher, Key, SECTOR_BYTES};
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{read_file, write_file};
@@ -28,6 +31,7 @@ pub struct Staged {
 
 pub struct Staging {
     data_dir: PathBuf,
+    key: Option<Key>,
     pub staged: Staged,
     open: Option<(String, File)>,
     unsynced: u64,
@@ -63,7 +67,7 @@ pub fn discard(data_dir: &Path) -> io::Result<()> {
 impl Staging {
     /// Starts or resumes receiving a Raft snapshot. `transfer` is the id of the snapshot transfer. Files left by a transfer
     /// with another id are removed.
-    pub fn open(data_dir: PathBuf, transfer: u64) -> io::Result<Staging> {
+    pub fn open(data_dir: PathBuf, key: Option<Key>, transfer: u64) -> io::Result<Staging> {
         let saved = read_file::<Staged>(&progress(&data_dir)).ok();
         let saved = saved.filter(|saved| saved.transfer == transfer);
         if saved.is_none() {
@@ -73,6 +77,7 @@ impl Staging {
         }
         Ok(Staging {
             data_dir,
+            key,
             staged: saved.unwrap_or(Staged {
                 transfer,
                 ..Staged::default()
@@ -97,8 +102,21 @@ impl Staging {
             options.write(true).create(true).truncate(false).mode(0o600);
             self.open = Some((name, options.open(path)?));
         }
-        let (_, file) = self.open.as_ref().expect("it was just opened");
-        file.write_all_at(&bytes, piece.offset)?;
+        let (name, file) = self.open.as_ref().expect("it was just opened");
+        let key = self.key.as_ref();
+        match key.and_then(|key| FileCipher::of(key, Path::new(name))) {
+            None => file.write_all_at(&bytes, piece.offset)?,
+            Some(_) if !piece.offset.is_multiple_of(SECTOR_BYTES as u64) => {
+                return Err(invalid(format!("invalid offset in a snapshot: {name}")));
+            }
+            Some(cipher) => {
+                // The sender's file may have been cut short behind its content.
+                let mut sectors = bytes.to_vec();
+                sectors.resize(bytes.len().next_multiple_of(SECTOR_BYTES), 0);
+                cipher.encrypt(piece.offset, &mut sectors);
+                file.write_all_at(&sectors, piece.offset)?;
+            }
+        }
         self.staged.pieces += 1;
         self.staged.bytes += bytes.len() as u64;
         self.unsynced += bytes.len() as u64;

@@ -113,6 +113,7 @@ fn measure(dir: &Path, spins: bool, length: Duration, outstanding: usize) -> Res
         CoreConfig::new(CoreId(0), 1, SHARDS, dir.to_owned()),
         ThreadConfig {
             io,
+            key: None,
             pin_to: spins.then_some(0),
         },
         cores.remove(0),

@@ -20,7 +20,7 @@ fn writer_id(data_dir: &DataDir, is_replica: bool) -> Result<u64> {
     const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
     let path = &data_dir.path;
     let place = if is_replica {
-        nodedb_cluster::admin::cluster_id(path)?
+        nodedb_cluster::admin::cluster_id(path, data_dir.data_key())?
     } else {
         let found = path.metadata().map_err(|e| io("cannot read", path, &e))?;
         // Not every file system has this time, and some number their inodes at each mount.

@@ -16,7 +16,11 @@ const LOG_BYTES_PER_CORE: u64 = 128 << 20;
 
 /// Creates the folder for temporary files, or clears the files that a killed server left in it. Returns `None` if the
 /// settings forbid temporary files.
-pub(crate) fn files(config: &Config, cores: u16) -> Result<Option<TemporaryFiles>> {
+pub(crate) fn files(
+    config: &Config,
+    cores: u16,
+    is_encrypted: bool,
+) -> Result<Option<TemporaryFiles>> {
     let directory = config.data_dir.join("spill");
     // An existing folder stays: on a full disk it could not be made again.
     match std::fs::create_dir(&directory) {
@@ -30,6 +34,7 @@ pub(crate) fn files(config: &Config, cores: u16) -> Result<Option<TemporaryFiles
         bytes_max,
         free_bytes_min: share.min(u64::from(cores) * LOG_BYTES_PER_CORE),
         free_bytes: |folder| Ok(space(folder)?.free),
+        is_encrypted,
     };
     Ok((bytes_max > 0).then(|| TemporaryFiles::new(files)))
 }

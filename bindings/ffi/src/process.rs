@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 
 use nodedb_client::Dialer;
 use nodedb_server::Config;
+use nodedb_server::data_dir::key::{KeySource, Secret};
 use nodedb_server::embedded::{EMBEDDED_SETTINGS, EmbeddedNode};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -215,9 +216,15 @@ impl Drop for Lease {
 fn configured(settings: &BTreeMap<String, String>) -> Result<Config> {
     let mut config = Config::default();
     for (name, value) in settings {
+        // It is no setting of the server, where it would show in the process's arguments (K3).
+        if name == "passphrase" {
+            let secret = Secret::passphrase(value.clone().into_bytes())?;
+            config.set_key(KeySource::Given(secret)).map_err(invalid)?;
+            continue;
+        }
         if !EMBEDDED_SETTINGS.contains(&name.as_str()) {
             let hint = format!(
-                "The options are database, {}.",
+                "The options are database, passphrase, {}.",
                 EMBEDDED_SETTINGS.join(", ")
             );
             return Err(invalid(format!("unknown option \"{name}\"")).with_hint(hint));

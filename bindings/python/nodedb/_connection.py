@@ -25,6 +25,7 @@ def connect(location: str | os.PathLike[str], *, autocommit: bool = False, **opt
 
     Unless `autocommit` is set, the first statement begins a transaction, which lasts until `commit` or `rollback`.
     `options` are for a data directory: `database`, and settings such as `cores=2` or `memory="1GB"`.
+    `passphrase`, `key_file` or `key_command` opens an encrypted directory, or encrypts a new one.
     """
     return Connection(location, autocommit=autocommit, **options)
 

@@ -12,8 +12,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use nodedb_server::cluster;
+use nodedb_server::data_dir::key::{DirectoryKey, Secret, data_key};
 use nodedb_server::node::init_cluster;
 use tokio::signal::unix::{SignalKind, signal};
+
+use crate::key::KeyOptions;
 
 /// How long the nodes may take to elect a leader and to catch up with it.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -41,12 +44,23 @@ pub struct Process {
 }
 
 impl Process {
+    /// Returns the data key of the node's directory, if that is encrypted.
+    pub fn unlock(&self, secret: Option<&Secret>) -> Result<Option<DirectoryKey>> {
+        Ok(DirectoryKey::unlock(&self.data_dir, secret)?)
+    }
+
     /// `join` has the address of another node and the token.
-    fn start(options: &Options, number: u8, join: Option<[&str; 2]>) -> Result<Process> {
+    fn start(
+        options: &Options,
+        key: &KeyOptions,
+        number: u8,
+        join: Option<[&str; 2]>,
+    ) -> Result<Process> {
         let data_dir = folder(&options.dir, number);
         let log = data_dir.with_extension("log");
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("serve").arg("--data-dir").arg(&data_dir);
+        key.pass_to(&mut command);
         for port in [
             "--pg-port",
             "--http-port",
@@ -124,29 +138,40 @@ fn folder(dir: &Path, number: u8) -> PathBuf {
 }
 
 /// Starts the nodes, and waits until they have a leader and all of them vote.
-pub fn start(options: &Options) -> Result<Vec<Process>> {
+pub fn start(options: &Options, key: &KeyOptions) -> Result<Vec<Process>> {
+    let secret = key.load()?;
     fs::create_dir_all(&options.dir)
         .with_context(|| format!("cannot create {}", options.dir.display()))?;
     let first = folder(&options.dir, 1);
     let is_member = |number: &u8| cluster::is_member(&folder(&options.dir, *number));
     if !(1..=9).any(|number| is_member(&number)) {
-        init_cluster(&first, None)?;
+        init_cluster(&first, secret.as_ref(), None)?;
     }
     // The nodes that exist come first, because a new one needs their majority.
     let members = (1..=9).filter(is_member);
     let mut nodes: Vec<Process> = members
-        .map(|n| Process::start(options, n, None))
+        .map(|n| Process::start(options, key, n, None))
         .collect::<Result<_>>()?;
+    let unlocked = nodes[0].unlock(secret.as_ref())?;
     let (address, token) = (
         nodes[0].get("peer").to_owned(),
-        cluster::token(&nodes[0].data_dir)?,
+        cluster::token(&nodes[0].data_dir, data_key(unlocked.as_ref()))?,
     );
     for number in (1..=options.nodes).filter(|number| !is_member(number)) {
-        nodes.push(Process::start(options, number, Some([&address, &token]))?);
+        nodes.push(Process::start(
+            options,
+            key,
+            number,
+            Some([&address, &token]),
+        )?);
     }
     let began = Instant::now();
     for node in &nodes {
-        while !is_settled(&cluster::status(&node.data_dir)?, &nodes) {
+        let unlocked = node.unlock(secret.as_ref())?;
+        while !is_settled(
+            &cluster::status(&node.data_dir, data_key(unlocked.as_ref()))?,
+            &nodes,
+        ) {
             if began.elapsed() > START_MAX {
                 bail!(
                     "the cluster has no leader; see the logs in {}",
@@ -171,7 +196,7 @@ fn is_settled(known: &[cluster::NodeInfo], nodes: &[Process]) -> bool {
 }
 
 /// Runs until SIGINT or SIGTERM, or until no node is left.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options, key: &KeyOptions) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -179,7 +204,7 @@ pub fn run(options: &Options) -> Result<()> {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let mut exits = signal(SignalKind::child())?;
-        let mut nodes = start(options)?;
+        let mut nodes = start(options, key)?;
         let mut out = std::io::stdout();
         for node in &nodes {
             let is_address = |pair: &&str| pair.contains('=') && !pair.starts_with("node=");

@@ -6,8 +6,10 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use comfy_table::{Table, presets};
 use nodedb_server::cluster::{self, NodeInfo};
+use nodedb_server::data_dir::key::data_key;
 use nodedb_types::Value;
 
+use crate::key::KeyOptions;
 use crate::login;
 
 const HEADER: [&str; 12] = [
@@ -18,7 +20,7 @@ const HEADER: [&str; 12] = [
 const QUERY: &str = "SELECT id, role, pg, http, native, peer, lag_seconds, version, active_version, max_version, \
     key_generation, problem FROM pg_catalog.ndb_nodes ORDER BY id";
 
-pub fn print(data_dir: &Path, url: Option<&str>) -> Result<()> {
+pub fn print(data_dir: &Path, key: &KeyOptions, url: Option<&str>) -> Result<()> {
     let url = login::chosen_url(url).filter(|_| url.is_some() || !cluster::is_member(data_dir));
     let (rows, has_leader) = match url {
         Some(url) => {
@@ -28,7 +30,9 @@ pub fn print(data_dir: &Path, url: Option<&str>) -> Result<()> {
             (runtime.block_on(rows_at(&url))?, true)
         }
         None => {
-            let nodes = cluster::status(data_dir)?;
+            let key = cluster::is_member(data_dir).then(|| key.unlock(data_dir));
+            let key = key.transpose()?.flatten();
+            let nodes = cluster::status(data_dir, data_key(key.as_ref()))?;
             // A node that does not answer has no lag.
             let has_leader = nodes
                 .iter()

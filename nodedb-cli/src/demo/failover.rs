@@ -7,19 +7,28 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use nodedb_client::{Client, Value};
 use nodedb_server::cluster;
+use nodedb_server::data_dir::key::data_key;
 
 use super::{PATIENCE, QUESTION, ask, data, first_text};
 use crate::cluster::local::{self, Options};
 
 /// Runs the failover demo on a local three-node cluster, with its data under `dir`. `full` is an optional folder with
 /// the complete demo data set. With `check`, the demo query's results are verified by brute force.
-pub async fn run(dir: &Path, full: Option<&Path>, check: bool) -> Result<()> {
+pub async fn run(
+    dir: &Path,
+    key: &crate::key::KeyOptions,
+    full: Option<&Path>,
+    check: bool,
+) -> Result<()> {
     let mut out = io::stdout();
-    let mut nodes = local::start(&Options {
-        nodes: 3,
-        dir: dir.to_owned(),
-        serve: Vec::new(),
-    })?;
+    let mut nodes = local::start(
+        &Options {
+            nodes: 3,
+            dir: dir.to_owned(),
+            serve: Vec::new(),
+        },
+        key,
+    )?;
     let addresses: Vec<&str> = nodes.iter().map(|node| node.get("native")).collect();
     let url = format!("ndb://{}", addresses.join(","));
     writeln!(out, "Three nodes run at {url}")?;
@@ -28,7 +37,8 @@ pub async fn run(dir: &Path, full: Option<&Path>, check: bool) -> Result<()> {
     let parameters = [Value::Vector(data::queries(full)?.swap_remove(0).embedding)];
     let before = ask(&client, QUESTION, &parameters).await?;
 
-    let known = cluster::status(&nodes[0].data_dir)?;
+    let unlocked = nodes[0].unlock(key.load()?.as_ref())?;
+    let known = cluster::status(&nodes[0].data_dir, data_key(unlocked.as_ref()))?;
     let leader = known.iter().find(|node| node.role == "leader");
     let leader = leader.context("the cluster has no leader")?.id.to_string();
     let process = nodes.iter_mut().find(|node| node.get("node") == leader);

@@ -3,6 +3,7 @@
 //! A check is a row of [`CHECKS`]. It sees the limits of this process, which may differ from those of a service. The only
 //! write is a temporary file beside or in the data directory, which is unlinked at once. [`production`] has further checks.
 
+mod encryption;
 mod ffi;
 mod production;
 
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::Args;
 use indicatif::HumanBytes;
-use nodedb_server::backup::{self, Keys, Storage};
+use nodedb_server::backup::{self, Storage};
 use nodedb_server::config::IoSetting;
 use nodedb_server::{Config, data_dir, memory, processors};
 
@@ -83,6 +84,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("sync time", sync_time),
     ("clock", clock),
     ("clock source", clock_source),
+    ("encryption", encryption::check),
     ("archive", archive),
 ];
 
@@ -151,7 +153,7 @@ fn io_uring(config: &Config) -> io::Result<Finding> {
 }
 
 fn archive(config: &Config) -> io::Result<Finding> {
-    let newest = Keys::read(config.backups.key_file.as_deref()).and_then(|keys| {
+    let newest = encryption::archive_keys(config).and_then(|keys| {
         let storage = config
             .backups
             .archive

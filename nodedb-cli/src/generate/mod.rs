@@ -20,6 +20,7 @@ use nodedb_types::wire::Request;
 
 use crate::embedded::Embedded;
 use crate::exit::Exit;
+use crate::key::KeyOptions;
 use crate::{URL, login, not_connected};
 
 /// The first line of the output, as a comment.
@@ -50,6 +51,8 @@ pub struct Generate {
     /// A data directory that is not open, instead of a server
     #[arg(long, value_name = "DIR", conflicts_with = "url")]
     data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    key: KeyOptions,
 }
 
 /// A table with its names in the code.
@@ -216,7 +219,7 @@ pub async fn run(wanted: &Generate) -> Result<Exit> {
     let tables = match &wanted.data_dir {
         Some(dir) if !dir.is_dir() => bail!("{} is not a data directory", dir.display()),
         Some(dir) => {
-            let node = Embedded::open(dir).await?;
+            let node = Embedded::open(dir, wanted.key.secret(dir)?).await?;
             let tables = describe(node.client()).await;
             node.close()?;
             tables?

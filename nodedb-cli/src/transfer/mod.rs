@@ -26,6 +26,7 @@ use anyhow::Result;
 
 use crate::embedded::Listening;
 use crate::exit::Exit;
+use crate::key::KeyOptions;
 use digest::Fractions;
 use target::{Loader, Target};
 
@@ -141,18 +142,41 @@ pub fn is_database(source: &Path) -> bool {
 
 /// Imports a whole database. `source` is a PostgreSQL URL or a SQLite file. The target is the server at `url`, or an
 /// embedded node in `data_dir` if `url` is `None`.
-pub async fn run(source: &Path, url: Option<&str>, data_dir: &Path) -> Result<Exit> {
+pub async fn run(
+    source: &Path,
+    url: Option<&str>,
+    data_dir: &Path,
+    key: &KeyOptions,
+) -> Result<Exit> {
     match source.to_str().filter(|source| is_url(source)) {
-        Some(source) => run_from(postgres::Postgres::connect(source).await?, url, data_dir).await,
-        None => run_from(sqlite::Sqlite::open(source)?, url, data_dir).await,
+        Some(source) => {
+            run_from(
+                postgres::Postgres::connect(source).await?,
+                url,
+                data_dir,
+                key,
+            )
+            .await
+        }
+        None => run_from(sqlite::Sqlite::open(source)?, url, data_dir, key).await,
     }
 }
 
-async fn run_from(source: impl Source, url: Option<&str>, data_dir: &Path) -> Result<Exit> {
+async fn run_from(
+    source: impl Source,
+    url: Option<&str>,
+    data_dir: &Path,
+    key: &KeyOptions,
+) -> Result<Exit> {
     if let Some(url) = url {
         return copy(source, &Target::connect(url).await?).await;
     }
-    let node = Listening::open(data_dir, nodedb_server::log::LevelFilter::WARN).await?;
+    let node = Listening::open(
+        data_dir,
+        key.secret(data_dir)?,
+        nodedb_server::log::LevelFilter::WARN,
+    )
+    .await?;
     let url = node.postgres_url();
     let copied = copy(source, &Target::connect(&url).await?).await;
     node.close()?;

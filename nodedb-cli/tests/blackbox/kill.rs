@@ -45,17 +45,23 @@ fn start(round: u64) -> Start {
 
 #[tokio::test]
 async fn nothing_acknowledged_is_lost_by_kills() {
-    kill_repeatedly(Folder::new("kill")).await;
+    kill_repeatedly(Folder::new("kill"), &[]).await;
+}
+
+#[tokio::test]
+async fn nothing_is_lost_by_kills_of_an_encrypted_node() {
+    let key = format!("echo {}", "5a".repeat(32));
+    kill_repeatedly(Folder::new("kill-encrypted"), &["--key-command", &key]).await;
 }
 
 #[tokio::test]
 async fn nothing_is_lost_by_kills_while_rows_become_columns() {
     let folder = Folder::new("kill-packed");
     folder.write_manifest(SMALL_EXTENTS);
-    kill_repeatedly(folder).await;
+    kill_repeatedly(folder, &[]).await;
 }
 
-async fn kill_repeatedly(folder: Folder) {
+async fn kill_repeatedly(folder: Folder, options: &[&str]) {
     let long = std::env::var_os("NODEDB_TEST_KILLS").is_some();
     let kills = setting("NODEDB_TEST_KILLS", by_level(2, 10));
     let seed = setting("NODEDB_TEST_SEED", 1);
@@ -64,7 +70,7 @@ async fn kill_repeatedly(folder: Folder) {
     let mut hit = 0;
     let mut reads = 0;
     let mut slowest = Duration::ZERO;
-    let mut server = Server::start(folder.path(), start(0));
+    let mut server = Server::start_with(folder.path(), start(0), options);
     let client = server.connect().await;
     for table in TABLES.into_iter().chain(mixed::DEFINITIONS) {
         client.simple_query(table).await.expect("a table");
@@ -75,7 +81,7 @@ async fn kill_repeatedly(folder: Folder) {
         writers = after;
         reads += read;
         hit += u64::from(writers.iter().any(|w| w.known.in_flight.is_some()));
-        server = Server::start(folder.path(), start(round));
+        server = Server::start_with(folder.path(), start(round), options);
         slowest = slowest.max(if long {
             server.opened_in
         } else {

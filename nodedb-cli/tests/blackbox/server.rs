@@ -84,8 +84,14 @@ pub struct Server {
 impl Server {
     /// Starts a server over `folder` and waits until it lets clients in.
     pub fn start(folder: &Path, start: Start) -> Server {
+        Server::start_with(folder, start, &[])
+    }
+
+    /// Starts a server as [`Server::start`] does, with further options.
+    pub fn start_with(folder: &Path, start: Start, options: &[&str]) -> Server {
         let cores = start.cores.to_string();
         let mut command = serving(folder, &["--shards", "4", "--cores", &cores]);
+        command.args(options);
         command.args(["--io", start.io, "--checkpoint-log", "64kB"]);
         Server::launch(&mut command).unwrap_or_else(|problem| panic!("{start:?}: {problem}"))
     }

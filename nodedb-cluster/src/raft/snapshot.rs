@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use crate::catch_up::{Holds, PATIENCE};
-use crate::identity::{random, read_file, write_file};
+use crate::identity::{random, read_sealed, write_sealed};
 use crate::keyring::Credential;
 use crate::machine::snapshot_at;
 use crate::raft_log::RaftLog;
@@ -355,7 +355,8 @@ async fn copy_and_install(
     tenures: Tenures,
 ) -> io::Result<Response> {
     let (data_dir, id, total) = (shared.data_dir.clone(), transfer.id, transfer.bytes);
-    let mut staging = spawn_blocking(move || Staging::open(data_dir, id)).await??;
+    let key = shared.log.key().cloned();
+    let mut staging = spawn_blocking(move || Staging::open(data_dir, key, id)).await??;
     let (staged, mut shown) = (staging.staged, Instant::now());
     match staged.pieces {
         0 => tracing::info!(bytes = total, "copying a snapshot from the leader"),
@@ -417,7 +418,8 @@ impl Install {
         shared.ancestry.note_lsns(Vec::new());
         shared.ancestry.save()?;
         shared.progress.inherited.store(0, Ordering::SeqCst);
-        write_file(&marker(&shared.data_dir), &self.position)?;
+        // During a rotation of the cluster's keys, the membership has the new ones.
+        write_sealed(&marker(&shared.data_dir), shared.log.key(), &self.position)?;
         complete(&shared.data_dir, &shared.log)?;
         *lock(&shared.snapshots.damaged) = None;
         *lock(&shared.resumable) = self.position.clone();
@@ -455,7 +457,7 @@ pub fn complete(data_dir: &Path, log: &RaftLog) -> io::Result<()> {
         }
         File::open(data_dir)?.sync_all()?;
         File::open(&incoming)?.sync_all()?;
-        log.save(read_file(&marker)?).block()?;
+        log.save(read_sealed(&marker, log.key())?).block()?;
         fs::remove_file(marker)?;
         File::open(data_dir.join(crate::FOLDER))?.sync_all()?;
     }

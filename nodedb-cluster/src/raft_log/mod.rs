@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use nodedb_encryption::Key;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, RaftLogReader};
 use tokio::sync::oneshot;
@@ -70,6 +71,7 @@ struct State {
 
 struct Inner {
     dir: PathBuf,
+    key: Option<Key>,
     state: Mutex<State>,
     progress: Arc<Progress>,
     /// Bounded by openraft, which has few writes in flight. `None` after [`RaftLog::close`].
@@ -178,14 +180,14 @@ impl State {
     }
 
     /// Encodes a record at the end of the log, in a new segment if one is due.
-    fn put(&mut self, record: &Record, progress: &Progress, writes: &mut Vec<Write>) -> Place {
+    fn put(&mut self, record: &Record, log: &Inner, writes: &mut Vec<Write>) -> Place {
         if !self.is_open || self.bytes >= SEGMENT_BYTES {
             let start = Record::Start {
                 previous_bytes: self.bytes,
                 marks: self.marks.clone(),
             };
             (self.segment, self.bytes, self.is_open) = (self.segment + 1, 0, true);
-            self.put(&start, progress, writes);
+            self.put(&start, log, writes);
         }
         self.version = self.version.max(record.version());
         let (segment, offset) = (self.segment, self.bytes);
@@ -198,12 +200,13 @@ impl State {
             offset as usize,
             "records are adjacent"
         );
-        let synced = Some(progress.synced()).filter(|(of, _)| *of == segment);
+        let synced = Some(log.progress.synced()).filter(|(of, _)| *of == segment);
         assert!(
             synced <= Some((segment, offset)),
             "a record names only earlier bytes as synced"
         );
-        let bytes = segment::put(record, synced.map_or(0, |(_, bytes)| bytes), bytes);
+        let synced = synced.map_or(0, |(_, bytes)| bytes);
+        let bytes = segment::put(record, synced, log.key.as_ref(), bytes);
         self.bytes = at + bytes.len() as u32;
         writes.push(Write {
             segment,
@@ -218,7 +221,7 @@ impl State {
     }
 
     /// Reads all segments.
-    fn load(dir: &Path) -> io::Result<State> {
+    fn load(dir: &Path, key: Option<&Key>) -> io::Result<State> {
         let mut state = State::default();
         let segments = segment::list(dir)?;
         state.oldest_segment = segments.first().map_or(1, |first| *first);
@@ -226,7 +229,7 @@ impl State {
             let file = segment::path(dir, segment);
             let is_first = segment == state.oldest_segment;
             let before = (state.segment + 1 == segment).then_some(state.bytes);
-            let bytes = segment::read(&file, |record, offset, bytes| {
+            let bytes = segment::read(&file, key, |record, offset, bytes| {
                 let place = Place {
                     segment,
                     offset,
@@ -269,9 +272,10 @@ impl State {
 
 impl RaftLog {
     /// Opens the log in a folder, which may be empty. Fails with `InvalidData` if it is damaged, and with `Unsupported` if
-    /// it has another format version. `outside` is a second file that names the log's durable end.
-    pub fn open(dir: &Path, outside: &Path) -> io::Result<RaftLog> {
-        let state = State::load(dir)?;
+    /// it has another format version. `outside` is a second file that names the log's durable end. `key` is the data key of
+    /// an encrypted directory.
+    pub fn open(dir: &Path, outside: &Path, key: Option<&Key>) -> io::Result<RaftLog> {
+        let state = State::load(dir, key)?;
         state.check_end(dir, outside)?;
         let progress = Arc::new(Progress::default());
         let end = u64::from(state.segment) << 32 | u64::from(state.bytes);
@@ -290,6 +294,7 @@ impl RaftLog {
         let thread = thread.spawn(move || writer.run(&jobs))?;
         Ok(RaftLog(Arc::new(Inner {
             dir: dir.to_owned(),
+            key: key.cloned(),
             state: Mutex::new(state),
             progress,
             writer: Mutex::new(Some((sender, thread))),
@@ -305,6 +310,11 @@ impl RaftLog {
             // A panic was reported where it happened.
             let _ = thread.join();
         }
+    }
+
+    /// The data key of the node's directory, if that is encrypted.
+    pub fn key(&self) -> Option<&Key> {
+        self.0.key.as_ref()
     }
 
     pub fn marks(&self) -> Marks {
@@ -368,7 +378,7 @@ impl RaftLog {
         change(&mut marks);
         state.set_marks(marks.clone());
         let mut writes = Vec::new();
-        state.put(&Record::Marks(marks), &self.0.progress, &mut writes);
+        state.put(&Record::Marks(marks), &self.0, &mut writes);
         let needed = state.places.front().map_or(state.segment, |p| p.segment);
         let remove = (state.oldest_segment..needed).collect();
         state.oldest_segment = state.oldest_segment.max(needed);
@@ -404,7 +414,7 @@ impl RaftLog {
         let state = &mut *lock(&self.0.state);
         let mut writes = Vec::new();
         for entry in entries {
-            let place = state.put(&Record::Entry(entry.clone()), &self.0.progress, &mut writes);
+            let place = state.put(&Record::Entry(entry.clone()), &self.0, &mut writes);
             let previous = state.places.back().map(|last| (last.segment, last.offset));
             assert!(
                 previous < Some((place.segment, place.offset)),
@@ -483,9 +493,10 @@ impl RaftLog {
         if on_disk.is_empty() {
             return Ok(cached);
         }
-        let dir = self.0.dir.clone();
+        let (dir, key) = (self.0.dir.clone(), self.0.key.clone());
         let mut entries =
-            tokio::task::spawn_blocking(move || read_places(&dir, &on_disk)).await??;
+            tokio::task::spawn_blocking(move || read_places(&dir, key.as_ref(), &on_disk))
+                .await??;
         entries.append(&mut cached);
         Ok(entries)
     }
@@ -497,7 +508,7 @@ impl RaftLog {
 }
 
 /// Reads entries from their segments. Fails with `InvalidData` unless each place holds the entry with the given index.
-fn read_places(dir: &Path, places: &[(u64, Place)]) -> io::Result<Vec<Entry>> {
+fn read_places(dir: &Path, key: Option<&Key>, places: &[(u64, Place)]) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::with_capacity(places.len());
     for places in places.chunk_by(|(_, a), (_, b)| a.segment == b.segment) {
         let (first, last) = (places[0].1, places[places.len() - 1].1);
@@ -507,7 +518,7 @@ fn read_places(dir: &Path, places: &[(u64, Place)]) -> io::Result<Vec<Entry>> {
             File::open(&path).and_then(|f| f.read_exact_at(&mut bytes, u64::from(first.offset)));
         read.map_err(|error| segment::named(&path, &error))?;
         for (index, place) in places {
-            match segment::get(&bytes[(place.offset - first.offset) as usize..])? {
+            match segment::get(&bytes[(place.offset - first.offset) as usize..], key)? {
                 Some((Record::Entry(entry), _)) if entry.log_id.index == *index => {
                     entries.push(entry)
                 }
@@ -626,7 +637,7 @@ impl RaftLogStorage<Types> for RaftLog {
             let state = &mut *lock(&self.0.state);
             let mut writes = Vec::new();
             state.truncate_after(last);
-            state.put(&Record::Truncate(last), &self.0.progress, &mut writes);
+            state.put(&Record::Truncate(last), &self.0, &mut writes);
             self.submit(writes, Vec::new(), done);
         }
         durable.wait().await

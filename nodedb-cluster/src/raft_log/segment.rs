@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use nodedb_encryption::Key;
 use serde::{Deserialize, Serialize};
 
 use crate::types::{Entry, LogId, Position, Vote, decode, encode, invalid, version_needed};
@@ -19,6 +20,8 @@ const VERSION_OFFSET: u16 = FIRST - 1;
 /// The Raft group. All shards belong to one.
 const GROUP: u16 = 0;
 const HEADER_BYTES: usize = 20;
+/// The context with which an encrypted node seals the body of a record.
+const CONTEXT: &[u8] = b"raft log";
 
 /// The metadata that the Raft log stores besides its entries.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -95,11 +98,14 @@ pub fn create(dir: &Path, segment: u32) -> io::Result<File> {
 }
 
 /// Encodes a Raft log record and appends it to `out`. `synced` is the number of bytes of the segment that are known to be
-/// durable. It is stored in the record's header.
-pub fn put(record: &Record, synced: u32, mut out: Vec<u8>) -> Vec<u8> {
+/// durable. It is stored in the record's header. With a `key` the body is sealed, and the checksum covers the result (K1).
+pub fn put(record: &Record, synced: u32, key: Option<&Key>, mut out: Vec<u8>) -> Vec<u8> {
     let at = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
-    let mut out = encode(record, out);
+    let mut out = match key {
+        Some(key) => key.seal(CONTEXT, &encode(record, Vec::new()), out),
+        None => encode(record, out),
+    };
     let bytes = &mut out[at..];
     let length = u32::try_from(bytes.len()).expect("an entry has a few MiB");
     bytes[0..4].copy_from_slice(&MAGIC);
@@ -130,7 +136,7 @@ fn whole(bytes: &[u8]) -> Option<&[u8]> {
 
 /// Decodes the Raft log record at the start of `bytes`, and returns it with its length in bytes. Returns `None` if
 /// there is no complete record.
-pub fn get(bytes: &[u8]) -> io::Result<Option<(Record, u32)>> {
+pub fn get(bytes: &[u8], key: Option<&Key>) -> io::Result<Option<(Record, u32)>> {
     let Some(record) = whole(bytes) else {
         return Ok(None);
     };
@@ -142,7 +148,12 @@ pub fn get(bytes: &[u8]) -> io::Result<Option<(Record, u32)>> {
         );
         return Err(io::Error::new(io::ErrorKind::Unsupported, message));
     }
-    let decoded = decode(&record[HEADER_BYTES..])?;
+    let body = &record[HEADER_BYTES..];
+    let decoded = match key.map(|key| key.open(CONTEXT, body.to_vec())) {
+        None => decode(body)?,
+        Some(Some(opened)) => decode(&opened)?,
+        Some(None) => return Err(invalid("a record was not written with this node's key")),
+    };
     Ok(Some((decoded, record.len() as u32)))
 }
 
@@ -153,6 +164,7 @@ pub fn get(bytes: &[u8]) -> io::Result<Option<(Record, u32)>> {
 /// had been synced, the segment is damaged and the call fails.
 pub fn read(
     file: &Path,
+    key: Option<&Key>,
     mut each: impl FnMut(Record, u32, u32) -> io::Result<()>,
 ) -> io::Result<u32> {
     let bytes = fs::read(file).map_err(|error| named(file, &error))?;
@@ -161,7 +173,7 @@ pub fn read(
         return Err(damaged("the file was cut short".to_owned()));
     }
     let mut end = 0;
-    while let Some((record, length)) = get(&bytes[end as usize..])? {
+    while let Some((record, length)) = get(&bytes[end as usize..], key)? {
         each(record, end, length)?;
         end += length;
     }

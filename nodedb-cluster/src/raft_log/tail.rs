@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nodedb_encryption::Key;
 use openraft::EntryPayload;
 
 use super::{Place, State, read_places};
@@ -13,6 +14,7 @@ use crate::link::Command;
 #[derive(Default)]
 pub struct LogTail {
     dir: PathBuf,
+    key: Option<Key>,
     /// For each segment, the index and the place of each step that counts (R3).
     batches: Vec<Vec<(u64, Place)>>,
 }
@@ -20,15 +22,15 @@ pub struct LogTail {
 impl LogTail {
     /// Reads the log in the folder `dir`. Fails if any of it is damaged, because a lost record may have removed
     /// the entries before it.
-    pub fn open(dir: &Path) -> io::Result<LogTail> {
-        let state = State::load(dir)?;
+    pub fn open(dir: &Path, key: Option<&Key>) -> io::Result<LogTail> {
+        let state = State::load(dir, key)?;
         let mut position = state.marks.saved.clone();
         let indexes = state.first.max(position.index() + 1)..state.end();
         let places: Vec<(u64, Place)> = indexes.map(|index| (index, state.place(index))).collect();
         let mut batches = Vec::new();
         for places in places.chunk_by(|(_, a), (_, b)| a.segment == b.segment) {
             let mut batch = Vec::new();
-            for (entry, place) in read_places(dir, places)?.iter().zip(places) {
+            for (entry, place) in read_places(dir, key, places)?.iter().zip(places) {
                 position.check_next(entry)?;
                 position.advance(entry);
                 if let EntryPayload::Normal(command) = &entry.payload
@@ -39,8 +41,8 @@ impl LogTail {
             }
             batches.push(batch);
         }
-        let dir = dir.to_owned();
-        Ok(LogTail { dir, batches })
+        let (dir, key) = (dir.to_owned(), key.cloned());
+        Ok(LogTail { dir, key, batches })
     }
 
     /// Returns the concatenated WAL records of a batch of entries, or `None` after the last batch. Batches count from 0.
@@ -51,7 +53,7 @@ impl LogTail {
 
     fn read(&self, places: &[(u64, Place)]) -> io::Result<Vec<u8>> {
         let mut records = Vec::new();
-        for entry in read_places(&self.dir, places)? {
+        for entry in read_places(&self.dir, self.key.as_ref(), places)? {
             let EntryPayload::Normal(Command::Step { body, .. }) = &entry.payload else {
                 continue;
             };

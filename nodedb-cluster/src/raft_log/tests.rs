@@ -27,7 +27,7 @@ impl Folder {
     }
 
     fn open(&self) -> io::Result<RaftLog> {
-        RaftLog::open(&self.0, &self.outside())
+        RaftLog::open(&self.0, &self.outside(), None)
     }
 
     fn outside(&self) -> PathBuf {
@@ -171,6 +171,22 @@ async fn a_start_finds_what_was_appended_truncated_and_purged() {
     assert_eq!(terms, [None, Some(1), Some(1), Some(2), Some(2), None]);
 }
 
+#[tokio::test]
+async fn an_encrypted_log_shows_no_entry() {
+    let (folder, key) = (Folder::new(), Key::random());
+    let open = |key| RaftLog::open(&folder.0, &folder.outside(), key);
+    let log = open(Some(&key)).expect("a log");
+    append(&log, 1, 1..4, 100).await;
+    log.close();
+    let stored = fs::read(segment::path(&folder.0, 1)).expect("the segment");
+    assert!(memchr::memmem::find(&stored, &[2; 16]).is_none());
+    let other = Key::random();
+    assert!(open(Some(&other)).is_err());
+    let log = open(Some(&key)).expect("a log");
+    let expected = Vec::from_iter((1..4).map(|index| entry(1, index, 100)));
+    assert!(log.read(0..100, u64::MAX).await.expect("entries") == expected);
+}
+
 #[test]
 fn a_committed_entry_has_the_next_index_and_no_lower_term() {
     let mut position = Position::default();
@@ -209,7 +225,7 @@ fn the_tail_has_only_the_steps_that_count() {
     log.add(entries, done);
     written.block().expect("it is written");
     log.close();
-    let tail = LogTail::open(&folder.0).expect("a whole log");
+    let tail = LogTail::open(&folder.0, None).expect("a whole log");
     assert_eq!(tail.records(0).expect("a batch"), Some(b"ad".to_vec()));
     assert!(tail.records(1).expect("the end").is_none());
 }

@@ -20,4 +20,4 @@ mod table;
 pub mod text;
 
 pub use lake::LakeFiles;
-pub use table::FileTables;
+pub use table::{FileTables, Upload};

@@ -20,6 +20,7 @@ use super::name::Name;
 use super::objects::{Objects, Upload, find_unlisted, read_contents, read_sublist};
 use super::{check_wanted, damaged, file, mark};
 use crate::io::IoHandle;
+use crate::io::encrypted::Key;
 use crate::shard::manifest::Root;
 use crate::store::extent::BLOCK_BYTES;
 use crate::store::file::path as shard_path;
@@ -38,6 +39,8 @@ pub struct Source {
     pub data_dir: PathBuf,
     /// The manifest of the data directory, as it was when the node opened it.
     pub manifest: String,
+    /// The data key, if the directory is encrypted.
+    pub key: Option<Key>,
     pub database: u64,
     /// The server's startup counter, which increases with every restart.
     pub epoch: u32,

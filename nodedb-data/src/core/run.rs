@@ -22,6 +22,7 @@ use super::ffi::{pin_to, thread_cpu_ns};
 use super::{Core, CoreConfig, Progress, Shared, panicked};
 use crate::executor::message_of;
 use crate::io::Io;
+use crate::io::encrypted::{EncryptedIo, Key};
 use crate::io::threads::ThreadIo;
 use crate::io::uring::UringIo;
 
@@ -43,6 +44,8 @@ pub enum IoChoice {
 #[derive(Clone, Debug)]
 pub struct ThreadConfig {
     pub io: IoChoice,
+    /// The data key of an encrypted data directory.
+    pub key: Option<Key>,
     /// The number of the CPU to pin the thread to. When idle, a pinned thread spins briefly before it sleeps. `None` unless
     /// the machine has a CPU for each data plane thread and each control worker, plus one more.
     pub pin_to: Option<usize>,
@@ -141,7 +144,7 @@ fn run(
         Some(cpu) => pin_to(cpu),
         None => wake.may_be_moved(),
     }
-    let io = open_io(thread.io, Some(wake.clone()))?;
+    let io = open_io(thread.io, thread.key.as_ref(), Some(wake.clone()))?;
     let time = shared.clock.time().clone();
     let mut core = Core::new(config, ends, io, shared, Box::new(thread_cpu_ns));
     core.io().warm();
@@ -219,12 +222,18 @@ fn give_way(thread: &ThreadConfig) {
     }
 }
 
-/// Opens the chosen I/O backend. A signal on `wake` interrupts the backend's wait for I/O.
-pub fn open_io(choice: IoChoice, wake: Option<Arc<Wake>>) -> Result<Box<dyn Io>, Failure> {
+/// Opens the chosen I/O backend, which encrypts its files if there is a `key`. A signal on `wake` interrupts the backend's
+/// wait for I/O.
+pub fn open_io(
+    choice: IoChoice,
+    key: Option<&Key>,
+    wake: Option<Arc<Wake>>,
+) -> Result<Box<dyn Io>, Failure> {
     let opened: std::io::Result<Box<dyn Io>> = match choice {
         IoChoice::Uring => UringIo::new(wake).map(|io| Box::new(io) as Box<dyn Io>),
         IoChoice::Threads => ThreadIo::new(wake).map(|io| Box::new(io) as Box<dyn Io>),
     };
+    let opened = opened.map(|io| EncryptedIo::wrap(io, key));
     opened.map_err(|error| {
         Failure::new(
             nodedb_types::SqlState::IoError,

@@ -214,6 +214,7 @@ impl State {
                 spend_bytes(&self.budget, frame_bytes as usize).await;
             }
         }
+        file.pad(size_of::<u32>()).await?;
         file.put(&file.crc().to_le_bytes()).await
     }
 

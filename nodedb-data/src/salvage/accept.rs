@@ -327,6 +327,8 @@ impl Plan {
                 let frames = &mut bytes[range.start as usize..range.end as usize];
                 let from = Position::new(segment, range.start);
                 cut(&path, frames, from, directory.database, until)?;
+                // The segment may have been cut inside a block, which then holds no frame and cannot be encrypted.
+                bytes.truncate(bytes.len() - bytes.len() % FRAME_ALIGNMENT);
                 replace(io, &path, &bytes).await?;
             }
         }

@@ -56,7 +56,7 @@ pub async fn has_lost_copy(
     Ok(own.any(|path| !present.contains(path)))
 }
 
-/// Returns the records in the bytes of a file in [`FOLDER`], or `None` if the file is damaged.
+/// Returns the records in the bytes of a file in [`FOLDER`], or `None` if the file is damaged. Zeros may follow them.
 pub fn records_of_copy(bytes: &[u8]) -> Option<&[u8]> {
     let (body, crc) = bytes.split_last_chunk()?;
     let is_whole = crc32c::crc32c(body).to_le_bytes() == *crc;

@@ -15,6 +15,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 use serde_json::{Value as Json, json};
 
+use crate::data_dir::key::{DirectoryKey, data_key};
 use crate::data_dir::{self, with_io};
 
 /// The name of a cold table, and its files.
@@ -46,10 +47,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Vec<ColdTable>> {
 }
 
 /// Reads the cold tables of a stopped data directory, without changing it.
-pub(super) fn of_stopped(dir: &Path) -> Result<Vec<ColdTable>> {
-    let (manifest, _lock) = data_dir::open_stopped(dir)?;
+pub(super) fn of_stopped(dir: &Path, key: Option<&DirectoryKey>) -> Result<Vec<ColdTable>> {
+    let (manifest, _lock) = data_dir::open_stopped(dir, key)?;
     let directory = manifest.directory(dir, nodedb_cluster::admin::is_member(dir))?;
-    let rows = with_io(IoChoice::Threads, async |io| {
+    let rows = with_io(IoChoice::Threads, data_key(key), async |io| {
         catalog_rows(io, &directory, manifest.space(), system::COLLECTIONS).await
     })?;
     let (types, mut all) = (system::collection(system::COLLECTIONS).types(), Vec::new());

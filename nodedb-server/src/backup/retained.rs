@@ -1,6 +1,5 @@
 //! Connects the owner of retained log to the data directory and to the server's log (W5).
 
-use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use nodedb_bridge::clock::TimeSource;
@@ -10,7 +9,7 @@ use nodedb_data::inventory;
 use nodedb_data::wal::retained::{GapList, LogGap, RetainedLog, left_out};
 use nodedb_types::Result;
 
-use crate::data_dir::with_io;
+use crate::data_dir::{DataDir, with_io};
 use crate::time::MachineTime;
 
 /// The gaps of this start. Each is logged once.
@@ -42,16 +41,20 @@ impl GapList for LoggedGaps {
 }
 
 /// Tells `retained` what the last backup has copied, and where to report gaps. Call it before the cores start.
-pub(crate) fn open(retained: &RetainedLog, data_dir: &Path) -> Result<()> {
-    let backed_up = with_io(IoChoice::Threads, async |io| mark::read(io, data_dir).await)?;
+pub(crate) fn open(retained: &RetainedLog, data_dir: &DataDir) -> Result<()> {
+    let (key, data_dir) = (data_dir.data_key(), &*data_dir.path);
+    let backed_up = with_io(IoChoice::Threads, key, async |io| {
+        mark::read(io, data_dir).await
+    })?;
     retained.set_backed_up_before(backed_up);
     retained.set_gap_list(Box::new(LoggedGaps::default()));
     Ok(())
 }
 
 /// Reports the segments that are lost or were left out. The cores have started, so checkpoints have passed them.
-pub(crate) fn report_lost(retained: &RetainedLog, data_dir: &Path) {
-    let gaps = with_io(IoChoice::Threads, async |io| {
+pub(crate) fn report_lost(retained: &RetainedLog, data_dir: &DataDir) {
+    let (key, data_dir) = (data_dir.data_key(), &*data_dir.path);
+    let gaps = with_io(IoChoice::Threads, key, async |io| {
         let mut gaps = left_out(io, data_dir).await?;
         let missing = inventory::missing(io, data_dir).await?;
         gaps.extend(missing.iter().filter_map(|path| LogGap::of_file(path)));

@@ -6,6 +6,8 @@
 //! The files are verified first, and exactly those are sent. The snapshot's file `synced` describes them, so the receiver
 //! notices if anything is missing. Its inventory lists the retained log that is lost or left out, so change streams on the
 //! receiver know of the gap (W5).
+//!
+//! The pieces of an encrypted node are decrypted, because each node has its own key. TLS protects them on the way.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -25,9 +27,10 @@ use nodedb_data::shard::manifest::Root;
 use nodedb_data::verify::{Depth, Verifier};
 use nodedb_data::wal::watermarks::Hold;
 use nodedb_data::wal::{segment_name, synced};
+use nodedb_encryption::FileCipher;
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::data_dir::with_io;
+use crate::data_dir::{self, Manifest, with_io};
 
 const PIECE_BYTES: u64 = 1 << 20;
 
@@ -117,6 +120,15 @@ impl Files {
         Ok(verifier)
     }
 
+    /// The manifest of the files as they are sent: without a data key.
+    fn manifest(&self) -> Result<String> {
+        let own = data_dir::read_manifest(&self.source.data_dir, &self.source.manifest)?;
+        data_dir::encode_manifest(&Manifest {
+            data_key: None,
+            ..own
+        })
+    }
+
     fn add(&mut self, name: String, content: Content) -> io::Result<()> {
         let bytes = match &content {
             Content::Bytes(bytes) => bytes.len() as u64,
@@ -135,7 +147,8 @@ impl Files {
 
 impl SnapshotFiles for Files {
     fn begin(&mut self) -> io::Result<u64> {
-        let verified = with_io(IoChoice::Threads, async |io| {
+        let key = self.source.key.clone();
+        let verified = with_io(IoChoice::Threads, key.as_ref(), async |io| {
             let verifier = self.verify(io).await?;
             Ok((
                 verifier.found(),
@@ -150,7 +163,7 @@ impl SnapshotFiles for Files {
             SqlState::DiskFull => io::Error::other(failure),
             _ => io::Error::new(ErrorKind::InvalidData, failure),
         })?;
-        let manifest = self.source.manifest.clone().into_bytes();
+        let manifest = self.manifest().map_err(io::Error::other)?.into_bytes();
         self.add("manifest".to_owned(), Content::Bytes(manifest))?;
         let found = found.encode(self.source.database);
         self.add(synced::NAME.to_owned(), Content::Bytes(found))?;
@@ -181,7 +194,15 @@ impl SnapshotFiles for Files {
         let offset = (number - first) * PIECE_BYTES;
         let mut piece = vec![0; PIECE_BYTES.min(part.bytes - offset) as usize];
         let read = |into: &mut [u8]| {
-            File::open(self.source.data_dir.join(&part.name))?.read_exact_at(into, offset)
+            let (path, key) = (
+                self.source.data_dir.join(&part.name),
+                self.source.key.as_ref(),
+            );
+            File::open(&path)?.read_exact_at(into, offset)?;
+            if let Some(cipher) = key.and_then(|key| FileCipher::of(key, &path)) {
+                cipher.decrypt(offset, into);
+            }
+            io::Result::Ok(())
         };
         match &part.content {
             Content::Bytes(bytes) => piece.copy_from_slice(bytes),

@@ -32,6 +32,7 @@ use super::files::Files;
 use super::ports::Port;
 use super::{PeerSocket, advertised};
 use crate::data_dir::DataDir;
+use crate::data_dir::key::{DirectoryKey, Key, data_key};
 use crate::planes::{self, Planes, Setup};
 use crate::planted;
 use crate::sockets::{Sockets, cannot};
@@ -55,6 +56,7 @@ struct Server {
     messages: Sender<Message>,
     open: Arc<Mutex<Option<OpenPlanes>>>,
     data_dir: PathBuf,
+    key: Option<Key>,
 }
 
 impl Host for Server {
@@ -98,7 +100,7 @@ impl Host for Server {
     }
 
     fn verify_snapshot(&self, folder: &Path) -> Result<()> {
-        crate::verify::snapshot(folder)
+        crate::verify::snapshot(folder, self.key.as_ref())
     }
 
     fn free_bytes(&self) -> u64 {
@@ -128,10 +130,17 @@ pub(crate) struct Member {
 impl Member {
     /// Starts Raft, and returns once the node is running as a follower. A new node first waits to receive a snapshot of the
     /// cluster's data.
-    pub fn start(setup: Setup, lock: File, sockets: Sockets, peers: PeerSocket) -> Result<Member> {
+    pub fn start(
+        setup: Setup,
+        lock: File,
+        key: Option<DirectoryKey>,
+        sockets: Sockets,
+        peers: PeerSocket,
+    ) -> Result<Member> {
         let (config, addresses) = (&setup.config, sockets.addresses);
         let settings = ClusterConfig {
             data_dir: config.data_dir.clone(),
+            key: data_key(key.as_ref()).cloned(),
             listener: peers.listener,
             address: peers.address.clone(),
             contact: config.cluster.join.clone(),
@@ -151,6 +160,7 @@ impl Member {
             messages: sender.clone(),
             open: Arc::default(),
             data_dir: config.data_dir.clone(),
+            key: data_key(key.as_ref()).cloned(),
         };
         let mut supervisor = Supervisor {
             open: server.open.clone(),
@@ -161,7 +171,12 @@ impl Member {
             messages,
             is_stopping: Arc::default(),
             lock,
+            key,
         };
+        // Raft has read the node's identity, so the data key is the right one even if there is no manifest yet.
+        if let Some(key) = &supervisor.key {
+            key.refresh(&supervisor.setup.config.data_dir);
+        }
         let (id, is_stopping) = (
             supervisor.cluster.handle().id(),
             supervisor.is_stopping.clone(),
@@ -231,6 +246,7 @@ struct Supervisor {
     messages: Receiver<Message>,
     is_stopping: Arc<AtomicBool>,
     lock: File,
+    key: Option<DirectoryKey>,
 }
 
 impl Supervisor {
@@ -279,9 +295,15 @@ impl Supervisor {
     /// Opens the planes as a follower.
     fn open(&mut self) -> Result<Planes> {
         let config = &self.setup.config;
-        let data_dir = DataDir::under_lock(&config.data_dir, config.shards, &self.lock)?;
+        let data_dir = DataDir::under_lock(
+            &config.data_dir,
+            self.key.clone(),
+            config.shards,
+            &self.lock,
+        )?;
         let mut planes = Planes::open(&self.setup, data_dir)?;
-        if let Err(failure) = super::require_identity(&config.data_dir) {
+        if let Err(failure) = super::require_identity(&config.data_dir, planes.source.key.as_ref())
+        {
             return planes.stop().and(Err(failure));
         }
         let ends = planes.raft_ends.take().expect("the planes are a replica");

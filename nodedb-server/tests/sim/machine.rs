@@ -81,7 +81,11 @@ pub struct Machine {
 impl Machine {
     pub fn new(seed: u64) -> Machine {
         Machine {
-            disk: SimDisk::new(seed),
+            disk: if nodedb_testing::is_encrypted() {
+                SimDisk::encrypted(seed)
+            } else {
+                SimDisk::new(seed)
+            },
             faults: Faults::default(),
             space: IdSpace {
                 ids_per_range: 16,
@@ -168,7 +172,7 @@ impl Machine {
                 space: self.space,
                 ..CoreConfig::new(ends.core, cores, SHARDS, PathBuf::from("/"))
             };
-            let io = Box::new(self.disk.io());
+            let io = self.disk.backend();
             Core::new(config, ends, io, shared.clone(), Box::new(|| 0))
         });
         let cores_of: Vec<Core> = cores_of.collect();
@@ -314,7 +318,7 @@ impl Server {
             bytes_max: 1 << 20,
         };
         let config = self.log_config.clone();
-        let mut log = LogReader::open(config, Box::new(self.disk.io())).expect("the WAL opens");
+        let mut log = LogReader::open(config, self.disk.backend()).expect("the WAL opens");
         let mut events = Vec::new();
         loop {
             let page = log.page(&query).expect("a page");
@@ -390,7 +394,7 @@ impl Server {
         let config = self.log_config.clone();
         let disk = self.disk.clone();
         let (client, log) = LogClient::beside(Box::new(move || {
-            let log = LogReader::open(config.clone(), Box::new(disk.io()))?;
+            let log = LogReader::open(config.clone(), disk.backend())?;
             Ok(Box::new(log) as Box<dyn EventLog>)
         }));
         let node = &self.worker.node;

@@ -5,7 +5,7 @@
 //! restart, with another number of cores, the database must show what it showed after exactly
 //! those, or after those and the one that was under way.
 
-use nodedb_data::io::sim::TearVariant;
+use nodedb_data::io::sim::{SimDisk, TearVariant};
 use nodedb_testing::by_level;
 use nodedb_types::SqlState;
 
@@ -233,6 +233,19 @@ pub fn crash_everywhere(script: Script, points: u64, test: &str) {
 #[test]
 fn every_crash_point_comes_back_with_what_was_acknowledged() {
     crash_everywhere(STATEMENTS, 90, "every_crash_point");
+}
+
+#[test]
+fn an_encrypted_disk_comes_back_with_what_was_acknowledged() {
+    let seed = setting("NODEDB_TEST_SEED", 1);
+    let (states, _) = states(STATEMENTS, seed);
+    let (points, total) = (by_level(9, 27), operations(STATEMENTS, seed, 2));
+    // The point modulo 9 selects the numbers of cores and the kind of tear.
+    for point in (1..=points).map(|n| n * total / points / 10 * 9 + n) {
+        let encrypt = |machine: &mut Machine| machine.disk = SimDisk::encrypted(seed);
+        crash_at(STATEMENTS, seed, point, &states, encrypt)
+            .unwrap_or_else(|problem| panic!("seed {seed}, operation {point}: {problem}"));
+    }
 }
 
 /// The same script over tables that store columns.

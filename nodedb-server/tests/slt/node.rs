@@ -39,7 +39,7 @@ impl Served {
         // Left behind by a process of the same number, if at all.
         let _ = std::fs::remove_dir_all(&folder);
         let first = folder.join("first");
-        let token = is_follower().then(|| init_cluster(&first, Some(4)).expect("a cluster"));
+        let token = is_follower().then(|| init_cluster(&first, None, Some(4)).expect("a cluster"));
         let mut nodes = vec![open(&first, cores, &[])];
         if let (Some(token), Some((_, leader))) = (&token, nodes[0].membership()) {
             let join = [("join", leader), ("join_token", token)];

@@ -16,17 +16,18 @@ use std::process::Command;
 const ALLOWED: &[(&str, &str)] = &[
     ("nodedb-types", ""),
     ("nodedb-bridge", "types"),
-    ("nodedb-reactor", "types bridge"),
+    ("nodedb-encryption", ""),
+    ("nodedb-reactor", "types bridge encryption"),
     ("nodedb-data", "types bridge reactor"),
     ("nodedb-event", "types bridge"),
-    ("nodedb-cluster", "types bridge"),
+    ("nodedb-cluster", "types bridge encryption"),
     ("nodedb-dispatch", "types bridge"),
     ("nodedb-sql", "types"),
     ("nodedb-sync", ""),
     ("nodedb-expr", "types bridge sql"),
     ("nodedb-files", "types expr"),
     ("nodedb-planner", "types bridge expr"),
-    ("nodedb-executor", "types bridge expr planner"),
+    ("nodedb-executor", "types bridge encryption expr planner"),
     ("nodedb-pg-catalog", "types bridge sql expr planner"),
     ("nodedb-query", "types bridge sql expr planner pg-catalog"),
     (
@@ -58,7 +59,7 @@ const ALLOWED: &[(&str, &str)] = &[
     (
         "nodedb-server",
         "types bridge data event cluster sql expr executor query dispatch transaction control services protocol redis \
-         files inference client",
+         files inference client encryption",
     ),
     ("nodedb-cli", "types files client server"),
     ("nodedb-ffi", "types client protocol server"),

@@ -38,6 +38,11 @@ pub fn core_counts() -> Vec<u16> {
     by_level(vec![2], vec![1, 2, 4])
 }
 
+/// Whether the simulations run on an encrypted disk, as `NODEDB_TEST_ENCRYPTED` asks.
+pub fn is_encrypted() -> bool {
+    std::env::var_os("NODEDB_TEST_ENCRYPTED").is_some()
+}
+
 /// Returns the folder of another project's test suite: `$NODEDB_TEST_DATA/suites/{name}`.
 ///
 /// If the folder is missing, records the test as skipped and returns `None`. The skip message names `source` as the place

@@ -10,7 +10,10 @@
 //!
 //! A file is open only while bytes are read or written. A query may have hundreds of files, and the
 //! process needs its descriptors for connections and for the log.
+//!
+//! In an encrypted data directory each file has a key of its own, which ends with the process (K1).
 
+use std::borrow::Cow;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -26,6 +29,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use nodedb_bridge::budget::descriptors;
 use nodedb_bridge::budget::share::Claimant;
+use nodedb_encryption::TemporaryCipher;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, SqlState};
 
@@ -48,6 +52,7 @@ pub struct TemporaryFilesConfig {
     pub free_bytes_min: u64,
     /// A function that returns the number of free bytes on the disk that holds a directory.
     pub free_bytes: fn(&Path) -> io::Result<u64>,
+    pub is_encrypted: bool,
 }
 
 /// Creates the node's temporary files, such as those that queries spill to, and limits their total size.
@@ -123,21 +128,18 @@ impl TemporaryFiles {
         context.session_config().get_extension()
     }
 
-    pub(super) fn create(&self) -> nodedb_types::Result<TemporaryFile> {
-        self.create_with_ending("")
-    }
-
-    /// Creates an empty temporary file whose name has the suffix `ending`.
-    pub fn create_with_ending(&self, ending: &'static str) -> nodedb_types::Result<TemporaryFile> {
+    /// Creates an empty temporary file.
+    pub fn create(&self) -> nodedb_types::Result<TemporaryFile> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("rows-{}-{number}{ending}", std::process::id());
+        let name = format!("rows-{}-{number}", std::process::id());
         let path = self.0.config.directory.join(name);
         let mut options = OpenOptions::new();
         let options = options.write(true).create_new(true).mode(0o600);
         options.open(&path).map_err(|e| of_io(&e))?;
         Ok(TemporaryFile(Arc::new(Named {
             path,
+            cipher: self.0.config.is_encrypted.then(TemporaryCipher::random),
             bytes: AtomicU64::new(0),
             budget: self.0.clone(),
             claimant: threads::claimant(),
@@ -194,6 +196,7 @@ pub struct TemporaryFile(Arc<Named>);
 
 struct Named {
     path: PathBuf,
+    cipher: Option<TemporaryCipher>,
     /// Its length, which is charged to the budget.
     bytes: AtomicU64,
     budget: Arc<Budget>,
@@ -222,6 +225,7 @@ impl TemporaryFile {
         stop::check()?;
         let Named {
             path,
+            cipher,
             bytes: length,
             budget,
             claimant,
@@ -236,25 +240,30 @@ impl TemporaryFile {
         budget.charge(*claimant, count)?;
         budget.written.fetch_add(count, Ordering::Relaxed);
         let start = length.fetch_add(count, Ordering::Relaxed);
+        // Even after a failed write, no later one gets this offset.
+        let mut stored = Cow::Borrowed(bytes);
+        if let Some(cipher) = cipher {
+            cipher.apply(start, stored.to_mut());
+        }
         let file = OpenOptions::new()
             .write(true)
             .open(path)
             .and_then(descriptors::check);
-        let written = file.and_then(|file| file.write_all_at(bytes, start));
+        let written = file.and_then(|file| file.write_all_at(&stored, start));
         written.map_err(|e| of_io(&e))?;
         Ok(start)
     }
 
     /// Fills `bytes` with the file's content from the offset `start` on.
-    pub(super) fn read(&self, start: u64, bytes: &mut [u8]) -> nodedb_types::Result<()> {
+    pub fn read(&self, start: u64, bytes: &mut [u8]) -> nodedb_types::Result<()> {
         stop::check()?;
         let file = File::open(&self.0.path).and_then(descriptors::check);
         let read = file.and_then(|file| file.read_exact_at(bytes, start));
-        read.map_err(|e| of_io(&e))
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.0.path
+        read.map_err(|e| of_io(&e))?;
+        if let Some(cipher) = &self.0.cipher {
+            cipher.apply(start, bytes);
+        }
+        Ok(())
     }
 
     fn len(&self) -> u64 {
@@ -348,7 +357,25 @@ pub(super) mod tests {
             bytes_max,
             free_bytes_min: 1000,
             free_bytes,
+            is_encrypted: false,
         })
+    }
+
+    #[test]
+    fn an_encrypted_file_has_no_plain_bytes() {
+        let files = TemporaryFiles::new(TemporaryFilesConfig {
+            is_encrypted: true,
+            ..temporary_files(100).0.config.clone()
+        });
+        let (file, mut read) = (files.create().unwrap(), [0; 8]);
+        file.append(b"a marked ").unwrap();
+        file.append(b"secret").unwrap();
+        file.read(7, &mut read).unwrap();
+        assert_eq!(&read, b"d secret");
+        let stored = std::fs::read(&file.0.path).unwrap();
+        assert!(
+            stored.len() == 15 && !stored.starts_with(b"a marked") && !stored.ends_with(b"secret")
+        );
     }
 
     #[test]

@@ -8,6 +8,7 @@
 mod parquet;
 mod statistics;
 mod text;
+mod upload;
 
 use std::fs::File;
 use std::io::Read;
@@ -24,6 +25,8 @@ use crate::location::{Location, Url};
 use crate::parquet::values::Nanoseconds;
 use crate::text::sample::{Sample, lines, place_of};
 use crate::{npy, remote};
+
+pub use upload::Upload;
 
 /// A statement keeps so many bytes of the footers that it has fetched for their columns. A scan fetches the others again.
 const FOOTER_BYTES_MAX: usize = 16 << 20;

@@ -10,6 +10,8 @@
 //! * [`threads::ThreadIo`]: a few threads, for hosts where io_uring is forbidden.
 //! * [`sim::SimDisk`]: a simulated disk that can be crashed between any two operations.
 //!
+//! [`encrypted::EncryptedIo`] wraps any of them for an encrypted data directory.
+//!
 //! Rules all backends keep:
 //! * Operations in flight together are unordered. For an order, await the first.
 //! * A write is whole or an error; a read stops short only at the end of the file.
@@ -29,6 +31,7 @@ use nodedb_bridge::wake::Wake;
 
 pub mod buf;
 pub mod drive;
+pub mod encrypted;
 mod error;
 mod handle;
 mod mapped;

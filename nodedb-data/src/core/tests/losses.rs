@@ -74,7 +74,7 @@ fn directory() -> Directory {
 }
 
 fn problems(machine: &Machine) -> Vec<String> {
-    let io = IoHandle::new(Box::new(machine.disk.io()));
+    let io = IoHandle::new(machine.disk.backend());
     let verified = verify::verify(&io, directory(), Usage::Stopped, Depth::Full);
     drive::run(&io, verified)
         .unwrap()
@@ -85,7 +85,7 @@ fn problems(machine: &Machine) -> Vec<String> {
 
 /// Returns `None` if the power fails meanwhile.
 fn accept(machine: &Machine) -> Option<Result<(), Failure>> {
-    let io = IoHandle::new(Box::new(machine.disk.io()));
+    let io = IoHandle::new(machine.disk.backend());
     drive::run(&io, async {
         Plan::make(&io, directory()).await?.apply(&io).await
     })

@@ -75,7 +75,11 @@ pub struct Machine {
 impl Machine {
     pub fn new(seed: u64, shards: u16) -> Machine {
         Machine {
-            disk: SimDisk::new(seed),
+            disk: if nodedb_testing::is_encrypted() {
+                SimDisk::encrypted(seed)
+            } else {
+                SimDisk::new(seed)
+            },
             shards,
             epoch: 0,
             time: Arc::default(),
@@ -144,7 +148,7 @@ impl Machine {
             ..CoreConfig::new(core, cores, self.shards, PathBuf::from("/"))
         };
         let cores = core_ends.into_iter().map(|ends| {
-            let io = Box::new(self.disk.io());
+            let io = self.disk.backend();
             Core::new(config(ends.core), ends, io, shared.clone(), Box::new(|| 0))
         });
         Node {

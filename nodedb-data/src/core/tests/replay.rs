@@ -63,7 +63,7 @@ fn reader(machine: &Machine, node: &Node) -> LogReader {
         log_ends: node.events.log_ends.clone(),
         retained: node.shared.watermarks.retained().clone(),
     };
-    LogReader::open(config, Box::new(machine.disk.io())).unwrap()
+    LogReader::open(config, machine.disk.backend()).unwrap()
 }
 
 fn query(node: &mut Node, since: CommitTs, bytes_max: usize) -> LogQuery {

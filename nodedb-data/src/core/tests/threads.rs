@@ -67,7 +67,11 @@ impl Server {
                 faults,
                 ..CoreConfig::new(ends.core, cores, 4, PathBuf::from(dir))
             };
-            let thread = ThreadConfig { io, pin_to: None };
+            let thread = ThreadConfig {
+                io,
+                key: None,
+                pin_to: None,
+            };
             let told = told.clone();
             let notify = move || told.send(()).unwrap();
             let broken = broken.clone();

@@ -151,6 +151,9 @@ fn process(out: &mut String, node: &Node, host: &HostState) {
         ("ndb_settings_pending_restart", "Settings whose changed values need a restart.", Some(node.config.settings.pending() as f64)),
     ];
     plain(out, &all);
+    let name = "ndb_master_key_timestamp_seconds";
+    let help = "Unix time since which the master key that the label id names is in use.";
+    labelled(out, name, help, "id", host.master_key.clone());
 }
 
 pub(super) fn kind_of(name: &str) -> &'static str {

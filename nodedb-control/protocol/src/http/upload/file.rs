@@ -8,7 +8,8 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use nodedb_bridge::schedule;
 use nodedb_executor::{TemporaryFile, TemporaryFiles};
-use nodedb_expr::catalog::{Files, VirtualTable};
+use nodedb_expr::catalog::VirtualTable;
+use nodedb_files::Upload;
 use nodedb_files::text::sample::{Reader, Sample, Source, in_row, next_object, position};
 use nodedb_files::text::shape::Shape;
 use nodedb_files::text::{
@@ -25,6 +26,8 @@ const RECORD_BYTES_MAX: usize = 8 << 20;
 const CONTENTS_BYTES_MAX: u64 = 16 << 30;
 /// zstd may take 2 to the power of this for its window, bytes.
 const WINDOW_LOG_MAX: u32 = 24;
+/// Bytes of a text file that are read at a time. Each read opens the file.
+const READ_BYTES: usize = 128 << 10;
 const PREVIEW_ROWS: usize = 20;
 /// A preview cuts longer cells, and ends after the row that reaches its size.
 const PREVIEW_CELL_BYTES: usize = 500;
@@ -78,8 +81,6 @@ pub(super) struct File {
     pub format: Format,
     pub notation: Notation,
     pub bytes: u64,
-    /// Reads Parquet.
-    tables: Option<Arc<dyn Files>>,
 }
 
 pub(super) struct Preview {
@@ -152,6 +153,14 @@ fn of_io(error: io::Error) -> Failure {
     )
 }
 
+/// A Parquet file that cannot be read is the client's error.
+fn of_parquet(failure: Failure) -> Failure {
+    match failure.code() {
+        SqlState::FeatureNotSupported => failure,
+        _ => malformed(failure.message().to_owned()),
+    }
+}
+
 pub(super) fn broken_off() -> Failure {
     Failure::internal("reading the upload has stopped unexpectedly")
 }
@@ -186,18 +195,12 @@ impl File {
             )
             .with_hint("Raise --temp-file-limit.")
         })?;
-        let ending = if format == Format::Parquet {
-            ".parquet"
-        } else {
-            ""
-        };
         Ok(File {
-            stored: files.create_with_ending(ending)?,
+            stored: files.create()?,
             all: files.clone(),
             format,
             notation: Notation::default(),
             bytes: 0,
-            tables: node.files.get().cloned(),
         })
     }
 
@@ -310,9 +313,14 @@ impl File {
         })
     }
 
+    fn contents(&self) -> Upload {
+        let stored = self.stored.clone();
+        Upload::new(self.bytes, move |start, bytes| stored.read(start, bytes))
+    }
+
     /// Compression is recognized by the first bytes.
     fn lines(&self, is_abandoned: &IsAbandoned) -> Result<Source> {
-        let file = std::fs::File::open(self.stored.path()).map_err(of_io)?;
+        let file = BufReader::with_capacity(READ_BYTES, self.contents());
         let contents = decompressed(file, Some(WINDOW_LOG_MAX))?;
         let contents: Box<dyn BufRead + Send> = Box::new(BufReader::new(Guarded {
             contents,
@@ -326,22 +334,7 @@ impl File {
     }
 
     fn table(&self) -> Result<Arc<dyn VirtualTable>> {
-        let tables = self
-            .tables
-            .as_ref()
-            .ok_or_else(|| Failure::unsupported("Parquet in this program"))?;
-        let table = tables.exact_table(&self.stored.path().to_string_lossy());
-        table.map_err(|failure| self.without_path(&failure))
-    }
-
-    /// The client does not know the temporary file.
-    fn without_path(&self, failure: &Failure) -> Failure {
-        let prefix = format!("{}: ", self.stored.path().display());
-        let message = failure.message().replace(&prefix, "");
-        match failure.code() {
-            SqlState::FeatureNotSupported => Failure::new(failure.code(), message),
-            _ => malformed(message),
-        }
+        self.contents().table().map_err(of_parquet)
     }
 
     fn visit(
@@ -377,7 +370,7 @@ impl File {
         read.dedup();
         let mut number = 0;
         for batch in table.pieces(&read).ok_or_else(broken_off)? {
-            let batch = batch.map_err(|failure| self.without_path(&failure))?;
+            let batch = batch.map_err(of_parquet)?;
             for row in 0..batch.num_rows() {
                 let cell = |Target { source: at, .. }: &Target| {
                     let array = batch.column(read.partition_point(|other| other < at));

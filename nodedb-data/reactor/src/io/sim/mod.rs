@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::encrypted::{EncryptedIo, Key};
 use super::{Completion, FileId, Io, IoOp, Mapping, Token};
 use crate::executor;
 use disk::{Disk, Opened};
@@ -67,6 +68,7 @@ pub enum Fault {
 #[derive(Clone)]
 pub struct SimDisk {
     disk: Rc<RefCell<Disk>>,
+    key: Option<Key>,
 }
 
 impl SimDisk {
@@ -74,7 +76,21 @@ impl SimDisk {
     pub fn new(seed: u64) -> SimDisk {
         SimDisk {
             disk: Rc::new(RefCell::new(Disk::new(seed))),
+            key: None,
         }
+    }
+
+    /// Creates an empty simulated disk on which [`SimDisk::backend`] encrypts, with a fixed key.
+    pub fn encrypted(seed: u64) -> SimDisk {
+        SimDisk {
+            key: Key::from_bytes(&[1; 32]),
+            ..SimDisk::new(seed)
+        }
+    }
+
+    /// Creates the backend of one core as [`SimDisk::io`] does, with encryption if the disk has it.
+    pub fn backend(&self) -> Box<dyn Io> {
+        EncryptedIo::wrap(Box::new(self.io()), self.key.as_ref())
     }
 
     /// Creates an I/O backend through which one core uses the simulated disk. The backend works until the next
