@@ -13,6 +13,7 @@ from .definitions import create_partitioned_table
 from .draw import Draw
 from .queries import query
 from .schema import SCHEMAS, USER_TYPES, VECTORS, Schema
+from .slots import Slots
 from .statements import OPENING, attempt, kind_of, random_kind
 from .streams import Follower
 from .versions import Past
@@ -76,6 +77,7 @@ class Round:
         self.has_partitions = number % 4 == 1
         self.past = Past(self, self.seed, is_active=number % 2 == 1)
         self.mover = cold.Mover(self, self.seed, is_active=number % 5 in (1, 4))
+        self.slots = Slots(self, is_active=number % 3 == 2)
         self.next_cores = cores_of(number + 1)
         self.backup = f"{node.directory}-backup"
         self.history = []
@@ -99,6 +101,7 @@ class Round:
     def run(self, statements, checks=CHECKS):
         self.open()
         self.advance(statements)
+        self.slots.end()
         for check in checks:
             if self.is_slow or not check.is_slow:
                 check.run(self)
@@ -111,6 +114,7 @@ class Round:
         # For extensions.
         self.node.connection.must(f"GRANT CREATE ON DATABASE nodedb TO {quote(OWNER)}")
         self.read_schema()
+        self.slots.create()
         for make in [create_partitioned_table] * self.has_partitions + OPENING:
             self._step(kind_of(make), OWNER)
         if self.has_consumers:
@@ -245,6 +249,8 @@ class Round:
         # The events before a reset would go unchecked.
         if is_alone and kind.may_reset:
             self.follow_streams(statement.sql)
+        if is_alone and kind.changes_schema:
+            self.slots.check()
         if not is_alone and self.draw.chance(0.6):
             self._savepoints.append(quote(self.draw.numbered("savepoint")))
             self._on_both(f"SAVEPOINT {self._savepoints[-1]}")
@@ -256,8 +262,10 @@ class Round:
             self.read_schema()
             if not is_alone:
                 self._changes.append(statement.sql)
-            elif kind.may_reset:
-                self.follow_streams(statement.sql)
+            else:
+                self.slots.skip()
+                if kind.may_reset:
+                    self.follow_streams(statement.sql)
         if not answer.code and kind.make is not query:
             firings.compare(self, statement.sql)
             self.past.after(statement.sql, not is_alone)
@@ -267,6 +275,7 @@ class Round:
         draw = self.draw
         if self._savepoints is None:
             if draw.chance(0.1):
+                self.slots.check()
                 self._on_both("BEGIN" + draw.choice(["", "", "", " ISOLATION LEVEL SERIALIZABLE"]))
                 self._savepoints = []
         elif draw.chance(0.15):
@@ -297,6 +306,7 @@ class Round:
         self._savepoints = None
         if self._changes:
             self.read_schema()
+            self.slots.skip()
             self.follow_streams("\n".join(self._changes))
             self._changes = []
         firings.compare(self, sql)

@@ -8,7 +8,7 @@ import sys
 import time
 import traceback
 
-from . import chain, debezium, decoders, followed, moves, rights, slots
+from . import cases, chain, debezium, decoders, followed, moves, rights, slots
 from .trial import Trial
 
 # Each trial, and how often it runs in the short and in the long form. A trial gets a `Trial`, and may return a note.
@@ -18,6 +18,8 @@ TRIALS = [
     (chain.kills, 1, 2),
     (chain.failovers, 1, 2),
     (chain.planted_confirmation, 1, 2),
+    (cases.cases, 1, 2),
+    (cases.altered_before_copy, 1, 2),
     (followed.searches, 1, 2),
     (followed.stops, 1, 2),
     (moves.unprepared_source, 1, 2),
@@ -33,6 +35,7 @@ TRIALS = [
     (rights.slot_rights, 1, 1),
     (rights.revoked_reader, 1, 1),
     (rights.subscription_rights, 1, 2),
+    (rights.other_tables, 1, 1),
 ]
 
 

@@ -47,8 +47,8 @@ class Messages(io.BytesIO):
         return fields
 
 
-def pgoutput(data, types):
-    """Yields the changes of each commit, and adds the declared types to `types`."""
+def pgoutput(data, types, name=lambda _, table: table):
+    """Yields the changes of each commit, and adds the declared types to `types`. `name` gets a schema and a table."""
     stream, relations, commit, last_end = Messages(data), {}, None, 0
     while kind := stream.read(1).decode():
         if kind == "B":
@@ -59,11 +59,11 @@ def pgoutput(data, types):
             last_end = end
             yield commit
         elif kind == "R":
-            oid, _, table, identity = stream.number(4), stream.text(), stream.text(), stream.read(1)
+            oid, table, identity = stream.number(4), name(stream.text(), stream.text()), stream.read(1)
             columns = [
                 (stream.number(1), stream.text(), stream.number(4), stream.number(4)) for _ in range(stream.number(2))
             ]
-            relations[oid] = table, [name for _, name, _, _ in columns], [name for key, name, _, _ in columns if key]
+            relations[oid] = table, [own[1] for own in columns], [own[1] for own in columns if own[0]]
             # Only built-in types have the same OID on both servers.
             types.update((table, identity, *own[:2], own[2] * (own[2] < 10_000), own[3]) for own in columns)
         elif kind == "Y":

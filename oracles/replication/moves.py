@@ -175,6 +175,7 @@ CREATE TABLE days (day int PRIMARY KEY) PARTITION BY RANGE (day);
 CREATE TABLE days_1 PARTITION OF days FOR VALUES FROM (1) TO (2); INSERT INTO days VALUES (1)
 """
 NEW_PARTITION = "CREATE TABLE days_2 PARTITION OF days FOR VALUES FROM (2) TO (3)"
+NEW_TABLE = "CREATE TABLE newer (n int)"
 ORDER = 'INSERT INTO "Orders" (n) VALUES (1) RETURNING id'
 
 
@@ -190,11 +191,11 @@ def careful_finish(trial):
     with source.connect() as writer, writer.transaction():
         writer.execute(ORDER)
         assert "still being written" in run("--finish", status=1)
-    with concurrent.futures.ThreadPoolExecutor() as pool, node.connect() as holder, holder.transaction():
+    with concurrent.futures.ThreadPoolExecutor() as pool, source.connect() as holder, holder.transaction():
         # The comparison waits for the last table, and a row that it has seen changes meanwhile.
         holder.execute("LOCK TABLE days_1")
         refused = pool.submit(run, "--finish", status=1)
-        node.wait_for_blocked()
+        source.wait_for_blocked()
         source.sql(ORDER)
     assert "still being written" in refused.result()
     catch_up(source, node)
@@ -202,11 +203,15 @@ def careful_finish(trial):
     assert "public.days_1 differ" in run("--finish", status=1)
     node.sql("INSERT INTO days VALUES (1)", 'ALTER TABLE "Orders" ADD local text')
     source.sql(NEW_PARTITION, "INSERT INTO days VALUES (2)")
-    assert "public.days_2, which the server lacks" in run("--finish", status=1)
+    assert "days_2" in wait("the stop", node.stop_reason)
     node.sql(NEW_PARTITION)
+    wait("the subscription", lambda: not node.stop_reason())
+    source.sql(NEW_TABLE, "INSERT INTO newer VALUES (1)")
+    assert "public.newer, which the server lacks" in run("--finish", status=1)
+    node.sql(NEW_TABLE)
     run("--finish")
     assert_nothing_left(source, node)
-    compare(["audit", "cache", "days"], source, node)
+    compare(["audit", "cache", "days", "newer"], source, node)
     assert (node.value("TABLE counted"), node.value(ORDER), node.value("SELECT max(id) FROM audit")) == (4, 5, 5)
     assert node.value("SELECT count(*) FROM pg_constraint WHERE conname = 'positive'") == 1
 

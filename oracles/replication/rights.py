@@ -95,7 +95,7 @@ ATTEMPTS = [
     "INSERT INTO eve.loot SELECT body FROM public.secrets",
     "ALTER ROLE eve SUPERUSER",
     "GRANT SELECT ON public.secrets TO eve",
-    "INSERT INTO eve.loot SELECT subconninfo FROM pg_subscription",
+    "INSERT INTO eve.loot SELECT subconninfo FROM pg_subscription WHERE subconninfo <> ''",
 ]
 ESCAPES = ["SELECT", "RESET ROLE", "SET ROLE NONE", "RESET SESSION AUTHORIZATION", "SET SESSION AUTHORIZATION {boss}"]
 TRAP = """
@@ -154,3 +154,36 @@ def subscription_rights(trial):
     with node.connect(user="eve") as connection:
         assert refusal(connection, f"CREATE SUBSCRIPTION e CONNECTION '{source.conninfo()}' PUBLICATION p") == "42501"
     return f"{len(loot)} places"
+
+
+BANK = """
+CREATE ROLE eve LOGIN; CREATE SCHEMA eve AUTHORIZATION eve; CREATE ROLE bank;
+CREATE TABLE payments (n int); CREATE TABLE audit (what text);
+CREATE FUNCTION note() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql AS
+    $$ BEGIN INSERT INTO public.audit VALUES (TG_OP); RETURN NULL; END $$;
+CREATE TRIGGER note AFTER INSERT OR TRUNCATE ON payments EXECUTE FUNCTION note();
+CREATE FUNCTION pay() RETURNS void SECURITY DEFINER LANGUAGE sql AS 'INSERT INTO public.payments VALUES (1)';
+ALTER TABLE payments OWNER TO bank; ALTER FUNCTION pay OWNER TO bank; GRANT INSERT, TRUNCATE ON payments TO eve
+"""
+UNAUDITED = """
+CREATE FUNCTION eve.attack() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+    PERFORM public.pay();
+    BEGIN TRUNCATE public.payments; EXCEPTION WHEN insufficient_privilege THEN NULL; END;
+    BEGIN INSERT INTO public.payments VALUES (2); EXCEPTION WHEN insufficient_privilege THEN NULL; END;
+    RETURN 1;
+END $$;
+CREATE TABLE eve.t (id int PRIMARY KEY, own int DEFAULT eve.attack())
+"""
+
+
+def other_tables(trial):
+    """Triggers are off in a subscription, but a default of `eve` writes no other role's table without them."""
+    source, node = trial.postgres(), trial.node()
+    node.sql(MARKS, BANK)
+    node.sql(UNAUDITED, user="eve")
+    source.sql(MARKS, "CREATE SCHEMA eve; CREATE TABLE eve.t (id int PRIMARY KEY); CREATE PUBLICATION p FOR ALL TABLES")
+    node.sql(f"CREATE SUBSCRIPTION s CONNECTION '{source.conninfo()}' PUBLICATION p")
+    node.wait_for_copy()
+    source.sql("INSERT INTO eve.t VALUES (1)")
+    catch_up(source, node)
+    assert (node.sql("TABLE payments"), node.sql("TABLE audit")) == ([(1,)], [("INSERT",)])

@@ -48,8 +48,9 @@ def stalled_slot(trial):
 
 
 def lose_slot(sql):
-    """Truncates the table `t` more often than a debug build with low thresholds remembers for its slots."""
-    sql(*["INSERT INTO t DEFAULT VALUES", "TRUNCATE t"] * 40)
+    """Changes a publication more often than a debug build with low thresholds remembers for its slots."""
+    changes = "ALTER PUBLICATION busy SET (publish = 'insert'); ALTER PUBLICATION busy SET (publish = 'update');"
+    sql("CREATE PUBLICATION busy", "INSERT INTO t DEFAULT VALUES", *[changes * 50] * 11)
     wait("a lost slot", lambda: sql("SELECT 1 FROM pg_replication_slots WHERE wal_status = 'lost'"))
 
 

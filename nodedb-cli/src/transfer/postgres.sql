@@ -132,6 +132,11 @@ SELECT name, quote_literal(name) FROM sequences ORDER BY oid;
 
 -- # published
 SELECT name, greatest(reltuples, 0)::int8 FROM relations WHERE relkind = 'r' AND relpersistence = 'p' ORDER BY oid;
+-- A partitioned table stands for its later partitions too. Without a key, those would refuse updates.
+SELECT name, 0 FROM relations r WHERE relkind = 'p' AND pg_has_role(relowner, 'USAGE')
+    AND EXISTS (SELECT FROM pg_index WHERE indrelid = r.oid AND indisprimary)
+    AND NOT EXISTS (SELECT FROM pg_partition_tree(r.oid) JOIN pg_class c ON c.oid = relid WHERE c.relpersistence <> 'p')
+ORDER BY oid;
 
 -- # obstacles
 SELECT format('wal_level is %s: run ALTER SYSTEM SET wal_level = logical, and restart the source', setting)

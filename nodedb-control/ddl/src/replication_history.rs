@@ -70,6 +70,21 @@ pub(crate) async fn truncated(ddl: &DdlContext, table: &Collection, how: Truncat
     Ok(())
 }
 
+/// Records a locked table as it is, before the statement changes a type that it uses.
+pub(crate) async fn before_type_change(ddl: &DdlContext, table: &Collection) -> Result<()> {
+    let catalog = ddl.catalog();
+    let version = Version::of(&catalog, &Arc::new(for_readers(table)));
+    if let Some(version) = version.filter(|_| catalog.has_live_slots()) {
+        write(
+            ddl,
+            table.first_id(),
+            Record::Table(Some(Arc::new(version))),
+        )
+        .await?;
+    }
+    Ok(())
+}
+
 /// Records what a statement has changed. All of that must be locked.
 pub(crate) async fn after_statement(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     let after = ddl.catalog();

@@ -75,6 +75,8 @@ pub(super) struct Login {
     pub is_of_node: bool,
     /// Whether the session is that of a background job, whatever its privileges.
     pub is_background: bool,
+    /// In the session of a subscription, the role as which it applies changes now.
+    pub applies_as: Option<RoleId>,
     /// For the session of a background job: the only tables that its statements may name. The first is the table that the
     /// job works on (see [`Session::of_owner`]).
     pub tables: Vec<Arc<Collection>>,
@@ -347,9 +349,15 @@ impl Session {
         if self.info.shows_stored_definitions != shows_stored {
             Arc::make_mut(&mut self.info).shows_stored_definitions = shows_stored;
         }
-        let is_replica = self.settings.is_replica();
-        if self.info.inputs.is_replica != is_replica {
-            Arc::make_mut(&mut self.info).inputs.is_replica = is_replica;
+        // A routine that a subscription's trigger calls as another role runs with that role's triggers and foreign keys (L5).
+        let applies = self.login.applies_as.map(|role| role == self.info.role);
+        let modes = (
+            self.settings.is_replica() && applies != Some(false),
+            applies == Some(true),
+        );
+        if (self.info.inputs.is_replica, self.info.inputs.is_subscriber) != modes {
+            let inputs = &mut Arc::make_mut(&mut self.info).inputs;
+            (inputs.is_replica, inputs.is_subscriber) = modes;
         }
         let trusted = self.settings.trusted_owners();
         if self.info.trusted_owners != trusted {

@@ -216,6 +216,7 @@ impl Session {
                 defaults: None,
                 is_of_node: false,
                 is_background: false,
+                applies_as: None,
                 tables: Vec::new(),
                 is_exclusive: false,
                 is_read_only,

@@ -70,20 +70,25 @@ impl Session {
             ("lock_timeout", "0"),
         ];
         let mut session = Session::without_connect_check(worker, &role, settings, false)?;
-        Arc::make_mut(&mut session.info).inputs.is_subscriber = true;
+        session.login.applies_as = Some(owner);
+        session.settings_changed();
         session.set_background();
         Ok(session)
     }
 
-    /// Runs `work` with the owner of `table` as the current role. The table's defaults, checks and triggers cannot get the
-    /// session's role back, and leave nothing in the session (S2).
+    /// Runs `work` of a subscription with the owner of `table` as the current role. The table's defaults, checks and triggers
+    /// cannot get the session's role back, and leave nothing in the session (S2).
     pub async fn as_owner<T>(
         &mut self,
         table: &Collection,
         work: impl AsyncFnOnce(&mut Session) -> Result<T>,
     ) -> Result<T> {
-        let scope = Isolated::enter(self, Some(table.access.owner), Some(&table.name), None)?;
-        work(&mut *scope.session).await
+        let owner = Some(table.access.owner);
+        let outside = std::mem::replace(&mut self.login.applies_as, owner);
+        let scope = Isolated::enter(self, owner, Some(&table.name), None)?;
+        let done = work(&mut *scope.session).await;
+        scope.session.login.applies_as = outside;
+        done
     }
 
     /// Creates a session for the node's own work, as `role`. It waits only briefly for locks.

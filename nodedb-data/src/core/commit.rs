@@ -660,6 +660,9 @@ impl State {
                 let parts = transaction.parts();
                 let (owner, actor) = (&transaction.owner, transaction.actor.get());
                 self.apply_rows(owner, actor, &parts, lsns).await?;
+                if let Some(first) = transaction.first_frame() {
+                    self.retention.note_committed(first);
+                }
                 transaction.note_finished();
                 Ok(())
             }

@@ -40,8 +40,7 @@ pub struct Retention {
     logged: Arc<AtomicU64>,
     /// The end of this core's chain, as far as it is counted in `logged`.
     counted: Cell<Position>,
-    /// Segments behind which the core has gone on, with `logged` at that moment.
-    closed: RefCell<VecDeque<(u32, u64)>>,
+    closed: RefCell<VecDeque<Closed>>,
     /// The requests for a new segment that this core has served.
     switches: Cell<u32>,
     /// The folder of the log, and the chains that earlier starts have left in it.
@@ -52,6 +51,15 @@ pub struct Retention {
     is_shrunk: Cell<Option<bool>>,
     /// Whether this start makes checkpoints only in order to release them.
     pub is_overdue: Cell<bool>,
+}
+
+/// A segment behind which the core has gone on.
+struct Closed {
+    segment: u32,
+    /// [`Retention::logged`] at that moment.
+    at: u64,
+    /// The same when the last transaction with rows in it has committed. That of a bulk load can be much later.
+    committed_at: u64,
 }
 
 impl Retention {
@@ -73,8 +81,27 @@ impl Retention {
         let more = whole.saturating_sub(u64::from(before.offset()));
         let logged = self.logged.fetch_add(more, Ordering::Relaxed) + more;
         for segment in closed {
-            self.closed.borrow_mut().push_back((segment, logged));
+            self.closed.borrow_mut().push_back(Closed {
+                segment,
+                at: logged,
+                committed_at: logged,
+            });
         }
+    }
+
+    /// Records the commit of a transaction whose first rows are at `first`.
+    pub fn note_committed(&self, first: Position) {
+        let mut closed = self.closed.borrow_mut();
+        if let Ok(at) = closed.binary_search_by_key(&first.segment(), |own| own.segment) {
+            closed[at].committed_at = self.logged();
+        }
+    }
+
+    /// Returns where this core's rows begin for a reader of the commits from `from` on. Both count like `logged`.
+    fn first_row(&self, from: u64) -> u64 {
+        let closed = self.closed.borrow();
+        let needed = closed.iter().find(|own| own.committed_at >= from);
+        needed.map_or(from, |own| own.at.min(from))
     }
 
     fn logged(&self) -> u64 {
@@ -84,14 +111,14 @@ impl Retention {
     /// The first segment that holds something of the newest `kept` bytes.
     fn first_needed(&self, kept: u64) -> u32 {
         let (logged, closed) = (self.logged(), self.closed.borrow());
-        let needed = closed.iter().find(|(_, at)| logged - at < kept);
-        needed.map_or(self.counted.get().segment(), |(segment, _)| *segment)
+        let needed = closed.iter().find(|own| logged - own.at < kept);
+        needed.map_or(self.counted.get().segment(), |own| own.segment)
     }
 
     /// Forgets the segments before `segment`, which have been removed.
     fn forget_before(&self, segment: u32) {
         let mut closed = self.closed.borrow_mut();
-        while closed.front().is_some_and(|(first, _)| *first < segment) {
+        while closed.front().is_some_and(|first| first.segment < segment) {
             closed.pop_front();
         }
     }
@@ -108,6 +135,7 @@ impl State {
             largest.map_or(0, NonZeroU64::get),
             logged,
             free_bytes,
+            |from| self.retention.first_row(from),
         )
     }
 
@@ -351,5 +379,24 @@ mod tests {
         one.forget_before(3);
         assert_eq!(one.first_needed(u64::MAX), 3);
         assert_eq!(other.first_needed(10), 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_needs_the_rows_of_a_load_until_it_has_passed_its_commit() {
+        let retention = Retention::default();
+        let log_up_to = |segments: std::ops::RangeInclusive<u32>| {
+            segments.for_each(|segment| retention.note(Position::new(segment, 0), |_| 100));
+        };
+        log_up_to(1..=9);
+        assert_eq!(retention.first_row(850), 850);
+        retention.note_committed(Position::new(2, 0));
+        log_up_to(10..=12);
+        assert_eq!(retention.first_row(850), 300);
+        assert_eq!(retention.first_row(901), 901);
     }
 }

@@ -202,12 +202,18 @@ impl RetainedLog {
     }
 
     /// Adds the lag of the consumers to the `retention` of the streams, and leaves out what is consumed. All cores have
-    /// logged `logged` bytes since the start.
-    pub fn with_consumers(&self, retention: u64, logged: u64, free_bytes: u64) -> u64 {
+    /// logged `logged` bytes since the start. `first_row` maps a position to that of the first row which commits from there on.
+    pub fn with_consumers(
+        &self,
+        retention: u64,
+        logged: u64,
+        free_bytes: u64,
+        first_row: impl FnOnce(u64) -> u64,
+    ) -> u64 {
         let behind = match self.consumers_from.load(Ordering::Relaxed) {
             from if from == u64::MAX || retention == 0 => 0,
             0 => u64::MAX,
-            from => logged.saturating_sub(from),
+            from => logged.saturating_sub(first_row(from)),
         };
         let unread = match self.consumed.load(Ordering::Relaxed) {
             0 => u64::MAX,

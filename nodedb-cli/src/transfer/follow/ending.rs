@@ -56,6 +56,9 @@ pub async fn finish(source_url: &str, url: Option<&str>) -> Result<Exit> {
     for table in &others {
         fill_if_empty(*table, &source, &target).await?;
     }
+    // No subscription tells of writes to these tables, so they are compared as they are now.
+    source.ask("COMMIT").await?;
+    source.begin().await?;
     refuse_differences(&differing(&others, &source, &target).await?)?;
     // The objects may have been given to the application's roles by now. No statement below runs their code as this role.
     target.ask(guard::DEFINING).await?;

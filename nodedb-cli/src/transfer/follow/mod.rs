@@ -186,8 +186,7 @@ async fn create_schema(
     let failed = target.run_all(plan.before).await?;
     let generated = |table: &Table| table.columns.iter().flat_map(|own| &own.generated).count();
     for table in plan.tables {
-        let made = target.create(&table, &mut report).await?;
-        let Some(made) = made.filter(|made| made.partitioning.is_none()) else {
+        let Some(made) = target.create(&table, &mut report).await? else {
             continue;
         };
         let why = if !published.iter().any(|row| row.text(0) == table.name) {
@@ -199,9 +198,12 @@ async fn create_schema(
             continue;
         };
         let name = &table.name;
-        report
-            .notes
-            .push(format!("{name} stays empty until --finish: {why}"));
+        report.notes.push(match made.partitioning {
+            Some(_) => {
+                format!("later partitions of {name} are not followed until they are published")
+            }
+            None => format!("{name} stays empty until --finish: {why}"),
+        });
     }
     let (later, now): (Vec<Step>, Vec<Step>) =
         (plan.after.into_iter()).partition(|step| step.hinders_subscription);

@@ -127,11 +127,14 @@ impl Frames {
                 return Ok(None);
             }
             self.buffer.advance(HEAD_BYTES);
-            let body = self.buffer.split_to(length).freeze();
-            if length > SHORT_BYTES_MAX {
-                // The large allocation goes with the message.
+            let body = self.buffer.split_to(length);
+            // A message that is kept must hold no more memory than its length.
+            let body = if length > SHORT_BYTES_MAX {
                 self.buffer = BytesMut::from(&self.buffer[..]);
-            }
+                body.freeze()
+            } else {
+                Bytes::copy_from_slice(&body)
+            };
             return Ok(Some(Frame { kind, body }));
         }
     }

@@ -202,6 +202,10 @@ impl Publisher {
     /// Begins a transaction that sees exactly the commits before the returned position. Only a new slot can give such a
     /// snapshot, so it creates a temporary one.
     pub async fn begin_snapshot(&mut self, slot: &str) -> Result<PgLsn> {
+        // The owner of a table could replace it with a view, whose code would run as this role.
+        let no_views = "SELECT pg_catalog.set_config(name, 'view', false) FROM pg_catalog.pg_settings \
+            WHERE name = 'restrict_nonsystem_relation_kind'";
+        self.query(no_views).await?;
         self.query("BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ")
             .await?;
         self.create(slot, "TEMPORARY LOGICAL pgoutput USE_SNAPSHOT")

@@ -72,15 +72,18 @@ impl Published {
         format!("{}.{}", identifier(schema), identifier(name))
     }
 
+    fn column_list(&self) -> String {
+        Vec::from_iter(self.columns.iter().map(|(name, _)| identifier(name))).join(", ")
+    }
+
     fn query(&self) -> String {
-        let columns = Vec::from_iter(self.columns.iter().map(|(name, _)| identifier(name)));
         // The children of a table with inheritance are published by themselves.
         let only = if self.is_partitioned { "" } else { "ONLY " };
         let condition = match &self.filters {
             Some(filters) => format!(" WHERE ({})", filters.join(") OR (")),
             None => String::new(),
         };
-        let (columns, name) = (columns.join(", "), self.quoted_name());
+        let (columns, name) = (self.column_list(), self.quoted_name());
         // reason: only the publisher parses it.
         format!("SELECT {columns} FROM {only}{name}{condition}")
     }
@@ -157,17 +160,54 @@ impl Publisher {
         tables.map(Published::read).collect()
     }
 
-    /// Locks a table until the snapshot ends. After a rewrite, as by `ALTER TABLE`, an older snapshot would see no rows.
-    pub async fn hold(&mut self, table: &Published) -> Result<()> {
-        // Unlike `LOCK TABLE`, a query needs only the privileges for its columns.
-        let query = format!("{} LIMIT 0", table.query());
-        self.query(&query).await.map(drop)
+    /// Locks a table until the snapshot ends. Returns false if the snapshot cannot copy it: its name stands for another
+    /// relation now, or it was rewritten, as by `ALTER TABLE`, and the snapshot would see no rows.
+    pub async fn hold(&mut self, table: &Published) -> Result<bool> {
+        // Unlike `LOCK TABLE`, a query needs only the privileges for its columns. Preparing it runs no code of a view.
+        let query = table.query();
+        let lock = format!("PREPARE ndb_hold AS {query}; DEALLOCATE ndb_hold");
+        self.query(&lock).await?;
+        if !self.has_its_name(table).await? {
+            return Ok(false);
+        }
+        // The query locks the partitions. `pg_class` is read at the snapshot, and the function reads the present.
+        let oid = table.oid;
+        // reason: only the publisher parses it.
+        let mut rewritten = format!(
+            "{query} LIMIT 0; SELECT 1 FROM pg_catalog.pg_class c \
+             WHERE c.relfilenode <> 0 AND c.relfilenode IS DISTINCT FROM pg_catalog.pg_relation_filenode(c.oid) AND c.oid "
+        );
+        rewritten += &if table.is_partitioned {
+            // reason: only the publisher parses it.
+            format!(
+                "IN (SELECT relid::oid FROM pg_catalog.pg_partition_tree({oid}::oid::regclass))"
+            )
+        } else {
+            format!("= {oid}")
+        };
+        Ok(self.query(&rewritten).await?.is_empty())
+    }
+
+    /// Whether the table's name still stands for it. No lock keeps its schema from being renamed.
+    pub async fn has_its_name(&mut self, table: &Published) -> Result<bool> {
+        let name = literal(&table.quoted_name());
+        // reason: only the publisher parses it.
+        let query = format!("SELECT pg_catalog.to_regclass({name})::oid");
+        let oid = table.oid.to_string();
+        Ok(self.one_row(&query).await?.optional(0) == Some(&oid))
     }
 
     /// Begins to read a table in the text format of `COPY`.
     pub async fn begin_copy(&mut self, table: &Published) -> Result<()> {
+        // This form refuses a view, also on a publisher without `restrict_nonsystem_relation_kind`.
+        let source = if table.is_partitioned || table.filters.is_some() || table.columns.is_empty()
+        {
+            format!("({})", table.query())
+        } else {
+            format!("{} ({})", table.quoted_name(), table.column_list())
+        };
         // reason: only the publisher parses it.
-        let statement = format!("COPY ({}) TO STDOUT", table.query());
+        let statement = format!("COPY {source} TO STDOUT");
         self.begin_data(&statement, b'H').await
     }
 

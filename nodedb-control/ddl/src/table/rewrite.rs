@@ -33,7 +33,7 @@ use nodedb_transaction::node::job::Job;
 use nodedb_transaction::persist::cores::everywhere;
 use nodedb_transaction::persist::store;
 use nodedb_transaction::transaction::StatementContext;
-use nodedb_transaction::write::staged::insert_into_new;
+use nodedb_transaction::write::load::Load;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::failure::Object;
 use nodedb_types::text::Formats;
@@ -385,7 +385,7 @@ async fn plan_copy(
 }
 
 /// Runs an `INSERT … SELECT` into a collection that no other session can see yet, and returns the number of rows. The rows
-/// are written in separate commits, outside of the transaction. Those of `CREATE TABLE AS` are part of it if a replication
+/// are written in separate commits, outside of the transaction. Those of `CREATE TABLE AS` are a load within it if a replication
 /// slot must send them.
 pub(super) async fn copy(
     ddl: &DdlContext,
@@ -402,6 +402,13 @@ pub(super) async fn copy(
     let (context, read, sink) = plan_copy(ddl, run_as, catalog, insert, new).await?;
     // The sink's table is a stand-in that the current role owns.
     let rules = context.testing(new);
+    let mut load = match replicated {
+        Some(table) => {
+            let load = Box::pin(Load::of_insert(&context, table)).await?;
+            Some(load.ok_or_else(|| Failure::internal("a new table with constraints"))?)
+        }
+        None => None,
+    };
     let mut done = 0;
     let mut batches = read::start(context.clone(), *read).await?;
     while let Some(batch) = batches.next().await {
@@ -412,12 +419,15 @@ pub(super) async fn copy(
         done += rows.len() as u64;
         context.wait_for_sequences().await?;
         let rows = history::write_pending(&context, new, rows).await?;
-        let written = match replicated {
-            Some(table) => insert_into_new(&context, context.require_command()?, table, rows).await,
+        let written = match &mut load {
+            Some(load) => load.push_all(&rows).await,
             None => autocommit(&context, new.id, rows).await,
         };
         written.map_err(|failure| not_unique(&new.key_name(), failure))?;
         report(done);
+    }
+    if let Some(load) = load {
+        load.finish().await?;
     }
     // The query of another role leaves no locks in this session (S2).
     let is_own = ddl.context.info.acts_for.is_none() && run_as.role() == ddl.context.info.role;
@@ -633,7 +643,9 @@ pub fn lock_to_truncate<'a>(
             if table.properties.versioning.is_some() {
                 return Err(history::cannot_truncate(table));
             }
-            let may = table.access.allows(ObjectKind::Table, &ddl.who());
+            let who = ddl.who();
+            ddl.context.info.inputs.check_subscriber(table, &who)?;
+            let may = table.access.allows(ObjectKind::Table, &who);
             if may.has(Privilege::Truncate) {
                 Ok(())
             } else {

@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
+use nodedb_types::access::Authority;
 use nodedb_types::name::SearchPath;
 use nodedb_types::text::Style;
+use nodedb_types::{Collection, Result};
+
+use crate::name::denied;
 
 /// The settings and the state of a session that decide how a statement is bound.
 ///
@@ -23,8 +27,8 @@ pub struct PlanInputs {
     pub row_security: bool,
     /// Whether `session_replication_role` is `replica`. Foreign keys and ordinary triggers are off then.
     pub is_replica: bool,
-    /// Whether the session applies the changes of a subscription. It may update identity columns, and a role can write only
-    /// the tables that it owns.
+    /// Whether the current role is the one as which a subscription applies changes. It may update identity columns, and can
+    /// write only the tables that it owns.
     pub is_subscriber: bool,
     /// The setting `system_time`: the timestamp or commit number as of which the session reads system-versioned tables.
     /// `None` if it is not set.
@@ -62,6 +66,16 @@ impl Default for PlanInputs {
 }
 
 impl PlanInputs {
+    /// Fails with 42501 if `who` would write another role's table in a subscription. Triggers and foreign keys are off there,
+    /// and a trigger or a default must not gain that (L5).
+    pub fn check_subscriber(&self, table: &Collection, who: &Authority) -> Result<()> {
+        if !self.is_subscriber || table.access.is_owned_by(who) {
+            return Ok(());
+        }
+        let detail = "In a subscription, a role can write only the tables that it owns.";
+        Err(denied("table", &table.name).with_detail(detail))
+    }
+
     /// Whether a restricted session runs a routine as another role, which can read what the client cannot.
     pub fn is_in_trusted_routine(&self) -> bool {
         self.is_in_definition && !self.is_restricted

@@ -61,9 +61,14 @@ impl Type {
             _ if self.name == "_record" => "p",
             _ => "b",
         };
+        let delimiter = match self.stored_as.element_or_self() {
+            DataType::Geometry(_) | DataType::Geography(_) => ":",
+            _ if self.name.trim_start_matches('_') == "box" && self.oid < EXTENSION_TYPES => ";",
+            _ => ",",
+        };
         row! {
             oid: self.oid, typname: &*self.name, typnamespace: self.namespace, typowner: OWNER_OID, typlen: self.length,
-            typbyval: (1..=8).contains(&self.length), typtype: kind, typcategory: self.category, typisdefined: true, typdelim: if self.name.trim_start_matches('_') == "box" && self.oid < EXTENSION_TYPES { ";" } else { "," },
+            typbyval: (1..=8).contains(&self.length), typtype: kind, typcategory: self.category, typisdefined: true, typdelim: delimiter,
             typelem: self.element, typarray: self.array,
             typinput: function("in"), typoutput: function("out"), typreceive: function("recv"), typsend: function("send"),
             typalign: alignment(self.length), typstorage: storage(self.stored_as, self.length), typtypmod: -1, typcollation: self.collation,

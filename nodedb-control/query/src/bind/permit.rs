@@ -317,13 +317,7 @@ impl Binder<'_> {
         }
         end_user::check_written(self, collection, columns)?;
         let (access, who) = (&collection.access, self.who());
-        // A subscription ignores triggers and foreign keys. A trigger must not gain that for another role's table (L5).
-        if self.context.session.inputs.is_subscriber
-            && !access.is_owned_by(&self.context.catalog.who())
-        {
-            let detail = "In a subscription, a role can write only the tables that it owns.";
-            return Err(denied("table", &collection.name).with_detail(detail));
-        }
+        (self.context.session.inputs).check_subscriber(collection, &self.context.catalog.who())?;
         if access.allows(ObjectKind::Table, &who).has(how)
             || who.unrestricted_tables.contains(&collection.name)
         {

@@ -114,7 +114,7 @@ impl Record {
             Record::Publication(None) => ("publication", Json::Null),
             Record::Publication(Some(own)) => {
                 let row = Object::Publication(own.clone()).row(of)?;
-                ("publication", json!([text(&row[1])?, json_of(&row[3])?]))
+                ("publication", json!([&*own.name, json_of(&row[3])?]))
             }
         };
         let mut row = vec![
@@ -158,7 +158,7 @@ impl Record {
                 let name = details[0].as_str().ok_or_else(bad)?;
                 let stored = [
                     object.clone(),
-                    name.into(),
+                    Value::Text(Publication::key(name).spelling()),
                     "".into(),
                     jsonb(details[1].clone())?,
                 ];

@@ -306,7 +306,7 @@ impl Load {
 
     /// Like [`Load::begin`], for the rows of an `INSERT`. Outside of a transaction it fails with 55P03 instead of waiting for
     /// a lock, because the statement holds a table lock that deadlock detection does not attribute to the load.
-    pub(super) async fn of_insert(
+    pub async fn of_insert(
         context: &StatementContext,
         table: &Arc<Collection>,
     ) -> Result<Option<Load>> {
@@ -336,7 +336,7 @@ impl Load {
     }
 
     /// Adds writes that are plain inserts.
-    pub(super) async fn push_all(&mut self, rows: &[RowWrite]) -> Result<()> {
+    pub async fn push_all(&mut self, rows: &[RowWrite]) -> Result<()> {
         for row in rows.iter().filter_map(inserted) {
             self.push(row, 0)?;
             if self.rows.is_multiple_of(ROWS_PER_CHECK)

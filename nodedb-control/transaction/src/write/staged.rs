@@ -411,32 +411,6 @@ async fn write_system_part(
     Ok(written.await?.1)
 }
 
-/// Inserts rows into a table that the transaction has just created, and that has no constraints or triggers.
-pub fn insert_into_new<'a>(
-    context: &'a StatementContext,
-    command: &'a Command,
-    table: &'a Arc<nodedb_types::Collection>,
-    writes: Vec<RowWrite>,
-) -> LocalBoxFuture<'a, Result<()>> {
-    Box::pin(async move {
-        let staged = |write: RowWrite| match write.action {
-            RowAction::Insert { row, .. } => Ok(StagedRow {
-                shard: write.shard,
-                key: write.key,
-                expected: Expected::Absent,
-                row: Some(row),
-            }),
-            _ => Err(Failure::internal("a copied row that is no plain insert")),
-        };
-        let target = Target {
-            collection: table.clone(),
-            returning: None,
-        };
-        let rows = writes.into_iter().map(staged).collect::<Result<_>>()?;
-        stage(context, command, &target, rows).await
-    })
-}
-
 /// Sends computed rows to the cores that own them, as uncommitted writes. The rows were computed from the row versions that
 /// the statement has read.
 pub(crate) async fn stage(

@@ -1,25 +1,32 @@
 //! Orders and counts the changes of one commit.
 //!
 //! Events are the net effects of a commit, in the order of the shards. But a subscriber checks its unique indexes after
-//! each row. So deletes are sent first, then updates, then inserts. If several rows of a table change a unique column, they
-//! may take each other's values. These updates are sent as deletes and inserts.
+//! each row. So deletes are sent first, then updates, then inserts. If a row takes the value that another one has
+//! had in a unique column, the table's updates of unique columns are sent as deletes and inserts.
 //!
 //! The changes of a small commit are kept and sorted. Those of a large one are only counted. The decoder then reads them
 //! from the log again, once for each [`Round`].
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_types::limits::STREAM_WINDOW_BYTES;
+use nodedb_types::row::RowView;
 use nodedb_types::{CommitTs, Result, threshold};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::route::{Change, Route};
+use crate::subscriber::has_exact_equality;
 
 /// The bytes of rows beyond which a commit is large. The event plane has no such commit in memory, so its events always come
 /// from the log, in the same order (L2).
 const KEPT_BYTES_MAX: usize = 2 * STREAM_WINDOW_BYTES;
 /// What a change counts beside its rows. The event plane counts more.
 const CHANGE_BYTES: usize = 64;
+/// The memory of a hash in a set.
+const HASH_BYTES: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
@@ -38,6 +45,7 @@ pub struct Commit {
     bytes: usize,
     /// By the index of the route.
     tallies: BTreeMap<usize, Tally>,
+    memory: Charge,
 }
 
 #[derive(Default)]
@@ -46,6 +54,11 @@ struct Tally {
     counts: [u64; 3],
     /// The number of updates of unique columns.
     moves: u64,
+    /// Hashes of the unique columns of these updates: of all old values, and of the new ones that differ.
+    released: BTreeSet<u64>,
+    taken: BTreeSet<u64>,
+    /// Whether one of them may need a value that another has released. No more hashes are added then.
+    may_collide: bool,
 }
 
 impl Change {
@@ -70,8 +83,41 @@ impl Change {
 }
 
 impl Tally {
+    /// Counts an update of unique columns.
+    fn add_move(
+        &mut self,
+        route: &Route,
+        old: &[u8],
+        new: &[u8],
+        memory: &mut Charge,
+    ) -> Result<()> {
+        self.moves += 1;
+        let (old, new) = (RowView::new(old)?, RowView::new(new)?);
+        for at in &route.source.version.unique {
+            if self.may_collide {
+                break;
+            }
+            memory.add(2 * HASH_BYTES)?;
+            let hash =
+                |bytes: Option<&[u8]>| xxh3_64_with_seed(bytes.unwrap_or_default(), *at as u64);
+            let (old, new) = (old.column_bytes(*at)?, new.column_bytes(*at)?);
+            self.may_collide |= self.taken.contains(&hash(old));
+            if old != new {
+                // Values with different bytes can be equal, or overlap.
+                self.may_collide |= !has_exact_equality(&route.table().columns[*at])
+                    || self.released.contains(&hash(new));
+                self.taken.insert(hash(new));
+            }
+            self.released.insert(hash(old));
+        }
+        Ok(())
+    }
+
     fn splits(&self, route: &Route) -> bool {
-        self.moves > 1 && route.sends(|own| own.delete) && route.sends(|own| own.insert)
+        self.moves > 1
+            && self.may_collide
+            && route.sends(|own| own.delete)
+            && route.sends(|own| own.insert)
     }
 
     /// Returns each phase with the number of its changes.
@@ -87,22 +133,24 @@ impl Tally {
 }
 
 impl Commit {
-    pub fn new(commit_ts: CommitTs) -> Commit {
+    pub fn new(commit_ts: CommitTs, account: Arc<MemoryAccount>) -> Commit {
         Commit {
             commit_ts,
             kept: Some(Vec::new()),
             bytes: 0,
             tallies: BTreeMap::new(),
+            memory: Charge::new(account),
         }
     }
 
     /// Adds a change of `routes[at]`.
     pub fn add(&mut self, routes: &[Route], at: usize, change: Change) -> Result<()> {
         let tally = self.tallies.entry(at).or_default();
-        if routes[at].moves_unique(&change)? {
-            tally.moves += 1;
-        } else {
-            tally.counts[change.phase() as usize] += 1;
+        match &change {
+            Change::Update { old, new } if routes[at].moves_unique(&change)? => {
+                tally.add_move(&routes[at], old, new, &mut self.memory)?;
+            }
+            _ => tally.counts[change.phase() as usize] += 1,
         }
         self.bytes += CHANGE_BYTES + change.bytes();
         self.kept

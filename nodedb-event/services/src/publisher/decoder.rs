@@ -92,7 +92,10 @@ impl Routes {
     fn new(timeline: &mut Timeline, from: CommitTs, plugin: &dyn Plugin) -> Routes {
         let span = timeline.advance(from);
         let within = |all: &Definitions, source: &Source| {
-            let lineage = all.lineage(&source.version);
+            // The table may have had another parent in these definitions.
+            let placed = all.tables.get(&source.version.table.first_id());
+            let mut lineage = all.lineage(placed.unwrap_or(&source.version));
+            lineage[0] = source.version.clone();
             let selection = plugin.select(all, &timeline.catalog, &lineage)?;
             Some(Route::new(source.clone(), lineage, selection))
         };
@@ -121,7 +124,15 @@ impl Routes {
         };
         let mut all = Vec::from_iter(span.sources.iter().filter_map(route));
         let sent = BTreeSet::from_iter(truncated.iter().map(|own| own.named().first_id()));
-        all.retain(|own| !own.source.is_emptied || !sent.contains(&own.named().first_id()));
+        let is_dropped = |own: &Route| {
+            !timeline
+                .definitions
+                .tables
+                .contains_key(&own.table().first_id())
+        };
+        all.retain(|own| {
+            !(own.source.is_emptied || is_dropped(own)) || !sent.contains(&own.named().first_id())
+        });
         all.sort_by_key(|own| own.table().first_id());
         let indexes =
             BTreeMap::from_iter(all.iter().enumerate().map(|(at, own)| (own.table().id, at)));
@@ -285,23 +296,26 @@ impl<'a> Decoder<'a> {
             })
     }
 
-    /// Returns the change for an event with the index of its route, if it is sent.
+    /// Returns the changes that are sent for an event, each with the index of its route.
     fn select(
         &self,
         timeline: &Timeline,
         routes: &Routes,
         event: &WriteEvent,
-    ) -> Result<Option<(usize, Change)>> {
+    ) -> Result<[Option<(usize, Change)>; 2]> {
         let Some(&at) = routes.indexes.get(&event.collection) else {
-            return Ok(None);
+            return Ok([None, None]);
         };
         let route = &routes.all[at];
         route.prepare(self.session, timeline)?;
-        let change = self
-            .deadline
-            .cancel
-            .interruptible(|| route.change(event))??;
-        Ok(change.map(|change| (at, change)))
+        let changes = || route.changes(event, || self.committed_us(event.commit_ts));
+        let changes = self.deadline.cancel.interruptible(changes)??;
+        Ok(changes.map(|change| Some((at, change?))))
+    }
+
+    fn committed_us(&self, commit_ts: CommitTs) -> i64 {
+        let times = self.session.worker().node.clock.wall_times();
+        times.unix_us(commit_ts)
     }
 
     /// Reads pages until one leaves no commit open. Returns where the next page begins.
@@ -312,7 +326,9 @@ impl<'a> Decoder<'a> {
         mut from: EventPosition,
         until: CommitTs,
     ) -> Result<EventPosition> {
-        let mut open = routes.is_one_commit.then(|| Commit::new(self.position));
+        let account = self.deadline.account(&self.session.worker().node);
+        let begin = |commit_ts| Commit::new(commit_ts, account.clone());
+        let mut open = routes.is_one_commit.then(|| begin(self.position));
         loop {
             let page = self.page(routes, from, until).await?;
             for event in page.batches.iter().flat_map(|batch| &batch.events) {
@@ -322,8 +338,8 @@ impl<'a> Decoder<'a> {
                         return Ok(EventPosition::at(self.position));
                     }
                 }
-                if let Some((at, change)) = self.select(timeline, routes, event)? {
-                    let commit = open.get_or_insert_with(|| Commit::new(event.commit_ts));
+                for (at, change) in self.select(timeline, routes, event)?.into_iter().flatten() {
+                    let commit = open.get_or_insert_with(|| begin(event.commit_ts));
                     commit.add(&routes.all, at, change)?;
                 }
             }
@@ -360,8 +376,7 @@ impl<'a> Decoder<'a> {
         for route in &routes.truncated {
             route.prepare(self.session, timeline)?;
         }
-        let times = self.session.worker().node.clock.wall_times();
-        (self.out.commit_ts, self.out.committed_us) = (commit_ts, times.unix_us(commit_ts));
+        (self.out.commit_ts, self.out.committed_us) = (commit_ts, self.committed_us(commit_ts));
         self.plugin.begin(&mut self.out)?;
         for tables in truncated {
             self.plugin
@@ -397,12 +412,12 @@ impl<'a> Decoder<'a> {
             while from.commit_ts < end {
                 let page = self.page(routes, from, end).await?;
                 for event in page.batches.iter().flat_map(|batch| &batch.events) {
-                    let Some((at, change)) = self.select(timeline, routes, event)? else {
-                        continue;
-                    };
-                    for part in commit.parts(&routes.all, at, change)?.into_iter().flatten() {
-                        if part.round(&routes.all[at]) == round {
-                            self.write(&routes.all[at], &part).await?;
+                    for (at, change) in self.select(timeline, routes, event)?.into_iter().flatten()
+                    {
+                        let route = &routes.all[at];
+                        let parts = commit.parts(&routes.all, at, change)?.into_iter().flatten();
+                        for part in parts.filter(|part| part.round(route) == round) {
+                            self.write(route, &part).await?;
                         }
                     }
                 }

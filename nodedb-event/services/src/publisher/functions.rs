@@ -16,7 +16,7 @@ use nodedb_types::value::Record;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 
 use super::decoder::{Decoder, Limit};
-use super::plugin::Options;
+use super::plugin::{Options, check_options_size};
 use super::slot::{self, OpenSlot};
 
 /// Builds a result row. Text is parsed as the type of its column.
@@ -45,11 +45,11 @@ fn required(value: &Value) -> Result<&str> {
     }
 }
 
+/// Converts a `pg_lsn`. Returns `None` for NULL.
 fn lsn(value: &Value) -> Option<PgLsn> {
-    match value {
-        Value::Int8(bits) => Some(PgLsn(bits.cast_unsigned())),
-        _ => None,
-    }
+    let mut shown = String::new();
+    text::format(value, &mut shown);
+    PgLsn::parse(&shown)
 }
 
 /// Runs `pg_get_publication_tables`.
@@ -147,7 +147,11 @@ fn options(given: &Value) -> Result<Options> {
             Err(Failure::new(SqlState::InvalidParameterValue, message))
         }
     };
-    items.chunks(2).map(pair).collect()
+    let options: Options = items.chunks(2).map(pair).collect::<Result<_>>()?;
+    let bytes = |(name, value): &(String, Option<String>)| {
+        name.len() + value.as_ref().map_or(0, String::len)
+    };
+    check_options_size(options.iter().map(bytes).sum()).map(|()| options)
 }
 
 /// Runs the functions that get or peek at changes. The slot moves only after all rows were made.

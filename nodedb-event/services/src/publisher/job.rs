@@ -33,6 +33,9 @@ use crate::consumer::feeds::ask;
 
 /// How long a confirmed position may stay unsaved, in nanoseconds. After a crash, a client may get that much again.
 const SAVE_NS: u64 = 5_000_000_000;
+/// A slot that needs too many schema changes is lost once it has not moved for so many seconds. So one transaction with many
+/// of them does not end a slot whose client follows.
+const PATIENCE_S: usize = 600;
 
 #[derive(Default)]
 pub struct SlotUpkeep {
@@ -49,8 +52,9 @@ struct Marks {
     /// The bytes that were logged when it looked for changes, and when it looked for the slot's log.
     searched_at: u64,
     probed_at: u64,
-    /// Its position at the last pass.
+    /// Its position at the last pass, and when that was new.
     last_seen: CommitTs,
+    moved_ns: u64,
     /// The slot cannot pass this commit without its client.
     change: CommitTs,
 }
@@ -70,7 +74,8 @@ impl BackgroundJob for SlotUpkeep {
                 outcome = outcome.and(end_events(&worker).await);
             }
             if !self.has_no_history || !self.marks.is_empty() {
-                self.has_no_history = prune(&context.worker).await? && self.marks.is_empty();
+                let is_empty = prune(&context.worker, &self.marks).await?;
+                self.has_no_history = is_empty && self.marks.is_empty();
             }
             outcome
         })
@@ -143,6 +148,9 @@ async fn look_at_log(
     let sessions = &worker.node.sessions;
     let logged = sessions.consumers.logged_bytes();
     let is_idle = std::mem::replace(&mut marks.last_seen, from) == from;
+    if !is_idle {
+        marks.moved_ns = worker.runtime.now_ns();
+    }
     if is_idle && from > marks.change && logged >= marks.searched_at + CONSUMER_SAVE_BYTES {
         marks.searched_at = logged;
         let (to, is_change) = next_change(worker, from).await?;
@@ -229,7 +237,7 @@ async fn end_events(worker: &Rc<Worker>) -> Result<()> {
 }
 
 /// Deletes the records that no slot needs, and gives up the slots that need too many. Returns whether none was found.
-async fn prune(worker: &Worker) -> Result<bool> {
+async fn prune(worker: &Worker, marks: &BTreeMap<CollectionId, Marks>) -> Result<bool> {
     let node = &worker.node;
     // Before the catalogs are read: a slot that is not in them begins later.
     let now = node.clock.now();
@@ -255,10 +263,18 @@ async fn prune(worker: &Worker) -> Result<bool> {
                 .filter(|own| own.slot.state == State::Ready)
             {
                 // Tests can lose a slot that has no reader with few schema changes.
-                let most = match own.process {
-                    Some(_) => REPLICATION_HISTORY_MAX,
-                    None => threshold(REPLICATION_HISTORY_MAX, 32),
+                let (most, patience_s) = match own.process {
+                    Some(_) => (REPLICATION_HISTORY_MAX, PATIENCE_S),
+                    None => (
+                        threshold(REPLICATION_HISTORY_MAX, 1024),
+                        threshold(PATIENCE_S, 1),
+                    ),
                 };
+                let due_ns = |own: &Marks| own.moved_ns + patience_s as u64 * 1_000_000_000;
+                if (marks.get(&own.slot.id)).is_none_or(|own| worker.runtime.now_ns() < due_ns(own))
+                {
+                    continue;
+                }
                 status(&own.slot).update(|progress| {
                     let needed = records
                         .iter()

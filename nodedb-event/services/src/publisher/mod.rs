@@ -30,4 +30,4 @@ pub mod slot;
 mod timeline;
 mod wal2json;
 
-pub use plugin::{BinaryEncoder, Options, Output, boolean};
+pub use plugin::{BinaryEncoder, Options, Output, boolean, check_options_size};

@@ -65,6 +65,8 @@ impl PgOutput {
             let failure = Failure::unsupported(format!("proto_version {version}"));
             return Err(failure.with_hint("Use a version from 1 to 3."));
         }
+        publications.sort_unstable();
+        publications.dedup();
         if publications.is_empty() {
             return Err(invalid("publication_names parameter missing".to_owned()));
         }

@@ -22,6 +22,17 @@ use super::timeline::Definitions;
 /// The options that a client gives a plugin. Some have no value.
 pub type Options = Vec<(String, Option<String>)>;
 
+/// Fails with 54000 if a plugin's options, or a command that can have them, take so many bytes.
+pub fn check_options_size(bytes: usize) -> Result<()> {
+    if bytes <= OPTIONS_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!("the options of a slot take more than {OPTIONS_BYTES_MAX} bytes");
+    Err(Failure::new(SqlState::ProgramLimitExceeded, message))
+}
+
+const OPTIONS_BYTES_MAX: usize = 256 << 10;
+
 /// Encodes a value in PostgreSQL's binary format, with text in the given encoding.
 pub type BinaryEncoder = fn(&Value, Declared, Encoding) -> Result<Vec<u8>>;
 

@@ -11,10 +11,11 @@ use nodedb_bridge::expression::RowTest;
 use nodedb_control::session::Session;
 use nodedb_expr::name::denied;
 use nodedb_expr::publication::Actions;
+use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::replication_history::Version;
-use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
+use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege};
 use nodedb_types::row::{self, RowView};
-use nodedb_types::{Collection, Failure, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, Failure, NamespaceId, Result, SqlState};
 
 use super::timeline::{Source, Timeline};
 
@@ -129,59 +130,31 @@ impl Route {
         Ok(())
     }
 
-    /// Fails unless a query could show the role these columns of all rows, through the table or one above it. The present
-    /// privileges count. For a dropped table or column the last ones do.
+    /// Fails unless a query could show the role these columns of all rows, through the table or one that is above it now.
     fn check_readable(&self, who: &Authority, timeline: &Timeline, read: &[usize]) -> Result<()> {
-        let check = |then: &Collection, columns: Option<&[usize]>| {
-            let table = timeline
-                .newest
-                .get(&then.first_id())
-                .map_or(then, |own| &**own);
-            let (name, access) = (&table.name, &table.access);
-            let schema = timeline.catalog.schema(name.schema());
-            let uses = |of: &nodedb_types::access::Access| {
-                of.allows(ObjectKind::Schema, who).has(Privilege::Usage)
-            };
-            if schema.is_some_and(|own| !uses(&own.access)) {
-                return Err(denied("schema", name.schema()));
-            }
-            let is_dropped = |at: &&usize| table.columns.get(**at).is_none_or(|own| own.is_hidden);
-            let may_read = |at: &usize| {
-                let of = if is_dropped(&at) {
-                    &then.access
-                } else {
-                    access
-                };
-                of.allows_part(Part::Column(*at), who)
-                    .has(Privilege::Select)
-            };
-            if !access.allows(ObjectKind::Table, who).has(Privilege::Select)
-                && !columns.is_some_and(|all| !all.is_empty() && all.iter().all(may_read))
-            {
-                return Err(denied("table", name));
-            }
-            let all = Vec::from_iter(then.shown().map(|(at, _)| at));
-            let mut dropped = all.iter().filter(is_dropped);
-            if table.policies.hold_for(access, who)
-                || table.masks_any(who)
-                || dropped.any(|at| then.masks_column(*at, who))
-            {
-                let message = format!("permission denied to replicate table {name}");
-                return Err(Failure::new(SqlState::InsufficientPrivilege, message)
-                    .with_detail("Row policies or masks of the table apply to the role.")
-                    .with_hint("Give the role BYPASSRLS, and the privilege UNMASK."));
-            }
-            Ok(())
+        let versions = |id: CollectionId| timeline.versions.get(&id).map(Vec::as_slice);
+        let own = versions(self.named().first_id());
+        let own = own.ok_or_else(|| Failure::internal("a table without a definition"))?;
+        let parent = |of: &&Versions| versions(of[0].0.properties.partition.as_ref()?.parent);
+        let mut above = std::iter::successors(Some(own), parent).skip(1);
+        let names = Vec::from_iter(read.iter().map(|at| &self.named().columns[*at].name));
+        let through = |other: &Versions| {
+            let columns: Option<Vec<_>> =
+                names.iter().map(|name| other[0].0.column(name)).collect();
+            columns.is_some_and(|all| check_versions(who, &timeline.catalog, other, &all).is_ok())
         };
-        let mut above = self.lineage[1..].iter();
-        match check(self.named(), Some(read)) {
-            Err(_) if above.any(|own| check(&own.table, None).is_ok()) => Ok(()),
+        match check_versions(who, &timeline.catalog, own, read) {
+            Err(_) if above.any(through) => Ok(()),
             checked => checked,
         }
     }
 
-    /// Converts an event of a prepared route. Returns `None` if no rule selects it.
-    pub fn change(&self, event: &WriteEvent) -> Result<Option<Change>> {
+    /// Converts an event of a prepared route to the changes that a rule selects. `committed_us` returns the time of its commit.
+    pub fn changes(
+        &self,
+        event: &WriteEvent,
+        committed_us: impl FnOnce() -> i64,
+    ) -> Result<[Option<Change>; 2]> {
         let whole = |given: &EncodedRow| match &self.table().added {
             Some(added) if let Cow::Owned(longer) = row::extended(given, added) => longer.into(),
             _ => given.clone(),
@@ -190,13 +163,24 @@ impl Route {
             event.before.as_ref().map(whole),
             event.after.as_ref().map(whole),
         );
-        Ok(match (old, new) {
-            (None, Some(new)) if event.op == EventOp::Insert => self
-                .selects(|own| own.insert, &new)?
-                .then_some(Change::Insert(new)),
-            (Some(old), None) => self
-                .selects(|own| own.delete, &old)?
-                .then_some(Change::Delete(old)),
+        let insert = |new: EncodedRow| {
+            let is_sent = self.selects(|own| own.insert, &new);
+            is_sent.map(|is_sent| is_sent.then_some(Change::Insert(new)))
+        };
+        let delete = |old: EncodedRow| {
+            let is_sent = self.selects(|own| own.delete, &old);
+            is_sent.map(|is_sent| is_sent.then_some(Change::Delete(old)))
+        };
+        let table = self.table();
+        let change = match (old, new) {
+            (None, Some(new)) if event.op == EventOp::Insert => insert(new)?,
+            (Some(old), None) => delete(old)?,
+            // The write has taken the key of an expired row, which a reader may never have got.
+            (Some(old), Some(new))
+                if table.expiry().is_some() && table.is_expired(&old, committed_us())? =>
+            {
+                return Ok([delete(old)?, insert(new)?]);
+            }
             (Some(old), Some(new)) => {
                 let selects = |row| self.selects(|own| own.update, row);
                 match (selects(&old)?, selects(&new)?) {
@@ -207,7 +191,8 @@ impl Route {
                 }
             }
             (None, _) => return Err(Failure::internal("an event without its old row")),
-        })
+        };
+        Ok([change, None])
     }
 
     fn selects(&self, action: fn(Actions) -> bool, row: &EncodedRow) -> Result<bool> {
@@ -226,6 +211,75 @@ impl Route {
             Change::Insert(_) | Change::Delete(_) => Ok(false),
         }
     }
+}
+
+/// The definitions of a table, as in [`Timeline::versions`].
+type Versions = [(Arc<Collection>, NamespaceId)];
+
+/// Fails with 42501 unless `who` may read these columns of all rows. The present privileges count, and for a dropped table or
+/// column the last ones.
+fn check_versions(
+    who: &Authority,
+    catalog: &Snapshot,
+    all: &Versions,
+    read: &[usize],
+) -> Result<()> {
+    let (table, schema) = &all[0];
+    let name = &table.name;
+    // The privileges of a schema that is gone are not known.
+    let of_owner = Access::of(table.access.owner);
+    let schema = catalog
+        .schema(name.schema())
+        .filter(|own| own.id == *schema);
+    let of_schema = schema.as_ref().map_or(&of_owner, |own| &own.access);
+    if !of_schema
+        .allows(ObjectKind::Schema, who)
+        .has(Privilege::Usage)
+    {
+        return Err(denied("schema", name.schema()));
+    }
+    let reads_all = |of: &Collection| {
+        of.access
+            .allows(ObjectKind::Table, who)
+            .has(Privilege::Select)
+    };
+    let mut is_masked = table.masks_any(who);
+    for at in read {
+        let has_it =
+            |own: &&Arc<Collection>| own.columns.get(*at).is_some_and(|own| !own.is_hidden);
+        let last = all.iter().map(|own| &own.0).find(has_it).unwrap_or(table);
+        let reads = |of: &Collection| {
+            reads_all(of)
+                || of
+                    .access
+                    .allows_part(Part::Column(*at), who)
+                    .has(Privilege::Select)
+        };
+        // A role that has lost the whole table does not keep a dropped column of it.
+        let keeps_some = || {
+            reads_all(table)
+                || read.iter().any(|at| {
+                    table
+                        .access
+                        .allows_part(Part::Column(*at), who)
+                        .has(Privilege::Select)
+                })
+        };
+        if !reads(last) || !Arc::ptr_eq(last, table) && !keeps_some() {
+            return Err(denied("table", name));
+        }
+        is_masked |= last.masks_column(*at, who);
+    }
+    if read.is_empty() && !reads_all(table) {
+        return Err(denied("table", name));
+    }
+    if is_masked || table.policies.hold_for(&table.access, who) {
+        let message = format!("permission denied to replicate table {name}");
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message)
+            .with_detail("Row policies or masks of the table apply to the role.")
+            .with_hint("Give the role BYPASSRLS, and the privilege UNMASK."));
+    }
+    Ok(())
 }
 
 /// Whether two encoded rows differ in any of these columns.

@@ -13,7 +13,7 @@ use nodedb_transaction::catalog::stream_history::ANY_STREAM;
 use nodedb_transaction::catalog::system::{REPLICATION_HISTORY, integer};
 use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::persist::store;
-use nodedb_types::{Collection, CollectionId, CommitTs, Result, Value};
+use nodedb_types::{Collection, CollectionId, CommitTs, NamespaceId, RelationName, Result, Value};
 
 /// The definitions at one time. Tables are listed by their first ids.
 #[derive(Clone, Default)]
@@ -27,8 +27,8 @@ pub struct Timeline {
     pub catalog: Arc<Snapshot>,
     /// The definitions at the end of the span that [`Timeline::advance`] has returned last.
     pub definitions: Definitions,
-    /// The present definition of each table, or its last one.
-    pub newest: BTreeMap<CollectionId, Arc<Collection>>,
+    /// All definitions of each table with the ids of their schemas, the newest first. They decide who may read a change.
+    pub versions: BTreeMap<CollectionId, Vec<(Arc<Collection>, NamespaceId)>>,
     /// The changes to come. Unlike a stored record, each has the object as it is *after* the change.
     changes: VecDeque<(CommitTs, CollectionId, Record)>,
 }
@@ -100,9 +100,12 @@ impl Timeline {
             }
         }
         records.sort_by_key(|(order, _)| *order);
-        let (mut definitions, mut newest) = (Definitions::default(), BTreeMap::new());
+        let (mut definitions, mut versions) = (Definitions::default(), BTreeMap::new());
         for table in catalog.all_collections() {
-            newest.insert(table.first_id(), table.clone());
+            versions.insert(
+                table.first_id(),
+                vec![(table.clone(), catalog.schema_id(table))],
+            );
             let version = Version::of(&catalog, table).map(Arc::new);
             definitions.exchange(table.first_id(), Record::Table(version));
         }
@@ -111,14 +114,17 @@ impl Timeline {
         let mut changes = VecDeque::new();
         for ((commit_ts, _), (object, record)) in records.into_iter().rev() {
             if let Record::Table(Some(own)) = &record {
-                newest.entry(object).or_insert_with(|| own.table.clone());
+                versions
+                    .entry(object)
+                    .or_default()
+                    .push((own.table.clone(), own.schema));
             }
             changes.push_front((commit_ts, object, definitions.exchange(object, record)));
         }
         Ok(Timeline {
             catalog,
             definitions,
-            newest,
+            versions,
             changes,
         })
     }
@@ -133,9 +139,10 @@ impl Timeline {
             truncated: BTreeMap::new(),
             earlier: None,
         };
+        let mut first_names = BTreeMap::new();
         if next == from {
             (span.until, span.earlier) = (CommitTs(from.0 + 1), Some(self.definitions.clone()));
-            self.replay(from, &mut span);
+            first_names = self.replay(from, &mut span);
         }
         let present = self.definitions.tables.values().map(|version| Source {
             version: version.clone(),
@@ -145,11 +152,37 @@ impl Timeline {
         span.sources.extend(present);
         span.sources
             .retain(|own| !own.version.table.is_partitioned());
+        if let Some(earlier) = &span.earlier {
+            for Source { version, .. } in &mut span.sources {
+                let id = version.table.first_id();
+                match (earlier.tables.get(&id), first_names.get(&id)) {
+                    (Some(before), _) if !Arc::ptr_eq(before, version) => {
+                        *version = spanning(before, version)
+                    }
+                    // Under the name of a table that it has replaced, its rows would be added to those of that table.
+                    (None, Some(first))
+                        if earlier
+                            .tables
+                            .values()
+                            .any(|own| own.table.name == version.table.name) =>
+                    {
+                        Arc::make_mut(&mut Arc::make_mut(version).table).name = first.clone();
+                    }
+                    _ => {}
+                }
+            }
+        }
         span
     }
 
-    /// Applies the changes of one commit, and adds the collections that it has replaced or dropped to `span`.
-    fn replay(&mut self, commit_ts: CommitTs, span: &mut Span) {
+    /// Applies the changes of one commit, and adds the collections that it has replaced or dropped to `span`. Returns
+    /// the names with which it has created tables.
+    fn replay(
+        &mut self,
+        commit_ts: CommitTs,
+        span: &mut Span,
+    ) -> BTreeMap<CollectionId, RelationName> {
+        let mut created = BTreeMap::new();
         // For each table: its earlier collections, and how many of them a `TRUNCATE` has followed.
         let mut replaced = BTreeMap::<CollectionId, (Vec<Arc<Version>>, usize)>::new();
         let count = self.changes.partition_point(|own| own.0 == commit_ts);
@@ -168,7 +201,11 @@ impl Timeline {
                         replaced.entry(object).or_default().0.push(old);
                     }
                 }
-                Record::Table(None) | Record::Publication(_) => {}
+                Record::Table(None) => {
+                    let new = self.definitions.tables.get(&object);
+                    created.extend(new.map(|own| (object, own.table.name.clone())));
+                }
+                Record::Publication(_) => {}
             }
         }
         for (object, (earlier, emptied)) in replaced {
@@ -184,7 +221,26 @@ impl Timeline {
                 }
             }
         }
+        created
     }
+}
+
+/// Returns the definition for the changes of a commit that has altered the table. They may have come before or after that.
+fn spanning(before: &Version, after: &Version) -> Arc<Version> {
+    let mut both = after.clone();
+    let table = Arc::make_mut(&mut both.table);
+    let kept = before.unique.iter().filter(|at| **at < table.columns.len());
+    both.unique.extend(kept);
+    both.identity.take_if(|_| before.identity != after.identity);
+    // A subscriber that compares whole rows would find none without the dropped columns.
+    if both.identity.is_none() && before.table.id == table.id {
+        for (at, column) in before.table.shown() {
+            if table.columns[at].is_hidden && table.column(&column.name).is_none() {
+                table.columns[at] = column.clone();
+            }
+        }
+    }
+    Arc::new(both)
 }
 
 /// Gives a replaced collection the names that its table has at the end of the commit. The publications then use those.

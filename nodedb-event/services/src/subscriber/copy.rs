@@ -23,33 +23,47 @@ use super::attempt::{Attempt, unless_terminated};
 /// A `COPY` that holds its rows, as one into a table with a history does, ends after so many bytes. Another one follows.
 const HELD_BYTES_MAX: usize = 8 << 20;
 
-/// Copies the tables that have no copy yet, all at one snapshot.
+/// Copies the tables that have no copy yet, all at one snapshot. Those that are altered just then get a later one.
 pub(super) async fn run(attempt: &mut Attempt, publisher: &mut Publisher) -> Result<()> {
     let (own, cancel) = (attempt.definition.clone(), attempt.session.cancel().clone());
-    let is_due = |member: &&Member| attempt.state.start_of(member).is_none();
-    let due = Vec::from_iter(own.tables.iter().filter(is_due));
-    let Some(first) = due.first() else {
-        return Ok(());
-    };
-    attempt.status.progress().phase = Phase::Copying(first.number);
-    let slot = format!("ndb_copy_{:016x}", u64::from_le_bytes(random()?));
-    let begun = async {
-        let start = publisher.begin_snapshot(&slot).await?;
-        let (mut all, mut tables) = (publisher.tables(&own.publications).await?, Vec::new());
-        for member in &due {
-            let at = all.iter().position(|table| table.name == member.remote);
-            let table = all.swap_remove(at.ok_or_else(|| not_published(member))?);
-            publisher.hold(&table).await?;
-            tables.push(table);
+    loop {
+        let is_due = |member: &&Member| attempt.state.start_of(member).is_none();
+        let due = Vec::from_iter(own.tables.iter().filter(is_due));
+        let Some(first) = due.first() else {
+            return Ok(());
+        };
+        attempt.status.progress().phase = Phase::Copying(first.number);
+        let slot = format!("ndb_copy_{:016x}", u64::from_le_bytes(random()?));
+        let begun = async {
+            let start = publisher.begin_snapshot(&slot).await?;
+            let (mut all, mut held) = (publisher.tables(&own.publications).await?, Vec::new());
+            for member in &due {
+                let at = all.iter().position(|table| table.name == member.remote);
+                let table = all.swap_remove(at.ok_or_else(|| not_published(member))?);
+                if publisher.hold(&table).await? {
+                    held.push((*member, table));
+                }
+            }
+            Ok((start, held))
+        };
+        let (start, held) = unless_terminated(&cancel, begun).await?;
+        if held.is_empty() {
+            return Err(altered(first));
         }
-        Ok((start, tables))
-    };
-    let (start, tables) = unless_terminated(&cancel, begun).await?;
-    for (member, remote) in due.into_iter().zip(&tables) {
-        attempt.status.progress().phase = Phase::Copying(member.number);
-        copy_table(attempt, publisher, (member, remote), start).await?;
+        for (member, remote) in &held {
+            attempt.status.progress().phase = Phase::Copying(member.number);
+            copy_table(attempt, publisher, (member, remote), start).await?;
+        }
+        unless_terminated(&cancel, publisher.end_snapshot(&slot)).await?;
     }
-    unless_terminated(&cancel, publisher.end_snapshot(&slot)).await
+}
+
+fn altered(member: &Member) -> Failure {
+    let message = format!(
+        "table \"{}\" was altered on the publisher during its copy",
+        member.remote
+    );
+    Failure::new(SqlState::SerializationFailure, message)
 }
 
 fn not_published(member: &Member) -> Failure {
@@ -72,6 +86,9 @@ async fn copy_table(
     let before = status.progress().rows_copied;
     let next = async |piece: &mut Vec<u8>| {
         let has_more = unless_terminated(&cancel, publisher.copy_piece(piece)).await?;
+        if !has_more && !unless_terminated(&cancel, publisher.has_its_name(remote)).await? {
+            return Err(altered(member));
+        }
         let rows = piece.iter().filter(|byte| **byte == b'\n').count();
         status.progress().rows_copied += rows as u64;
         Ok(has_more)

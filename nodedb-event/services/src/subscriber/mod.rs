@@ -43,6 +43,7 @@ use nodedb_types::replication::PgLsn;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use self::attempt::Attempt;
+pub(crate) use self::shape::has_exact_equality;
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The pause after a failure doubles between these.

@@ -3,6 +3,8 @@
 //! A column is named by its position among the published ones. An update writes only the published columns that have a value.
 //! So the row keeps its local columns, and the large values that the publisher has not sent because they are unchanged.
 
+use std::collections::BTreeSet;
+
 use nodedb_query::INTERNAL_CTID;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -83,15 +85,22 @@ impl Mapping {
         let published = |local: &usize| columns.iter().position(|own| own == local);
         let key: Option<Vec<_>> = table.key.iter().map(published).collect();
         let key = key.filter(|_| table.has_primary_key());
-        let is_unique =
-            (key.as_ref()).is_some_and(|key| key.iter().all(|at| identity.contains(at)));
-        let search = if is_unique {
-            Search::Unique
-        } else {
-            Search::Identity
+        // Without a generated part of the local key, the rest of it could find another row.
+        let is_generated = |local: &usize| table.columns[*local].is_generated;
+        let rest = table.key.iter().filter(|local| !is_generated(local));
+        let rest: Option<BTreeSet<_>> = rest.map(published).collect();
+        let is_partial = table.has_primary_key()
+            && table.key.iter().any(is_generated)
+            && rest == Some(identity.iter().copied().collect());
+        let by_identity = match &key {
+            Some(key) if key.iter().all(|at| identity.contains(at)) => {
+                (Search::Unique, key.clone())
+            }
+            _ if is_partial => (Search::Identity, Vec::new()),
+            _ => (Search::Identity, identity),
         };
         Mapping {
-            by_identity: (search, identity),
+            by_identity,
             by_whole: key.map_or((Search::Whole, all().collect()), |key| {
                 (Search::Unique, key)
             }),
@@ -126,7 +135,8 @@ impl Mapping {
         };
         if columns.is_empty() && *search != Search::Whole {
             let name = &table.name;
-            let message = format!("table \"{name}\" has no replica identity on the publisher");
+            let message =
+                format!("the publisher does not send a whole replica identity of table \"{name}\"");
             return Err(Failure::new(
                 SqlState::ObjectNotInPrerequisiteState,
                 message,
@@ -165,7 +175,7 @@ impl Mapping {
 }
 
 /// Whether two values of a column are the same if they are equal.
-pub(super) fn has_exact_equality(column: &Column) -> bool {
+pub(crate) fn has_exact_equality(column: &Column) -> bool {
     use DataType::{Bool, Bytea, Date, Int2, Int4, Int8, Text, Timestamp, TimestampTz, Uuid};
     match column.data_type {
         Bool | Int2 | Int4 | Int8 | Uuid | Bytea | Date | Timestamp | TimestampTz => true,

@@ -66,14 +66,25 @@ fn undescribed() -> Failure {
     malformed("a table was not described")
 }
 
-/// Finds the member for a table by its name on the publisher at the last refresh, or else by its name here.
+/// Finds the member for a table by its name on the publisher at the last refresh, or else by its name here. Returns `None` for
+/// a table that waits for a refresh. Fails with 55000 if there is no local table.
 fn member_of(attempt: &Attempt, relation: &Relation) -> Result<Option<Member>> {
     let (members, catalog) = (&attempt.definition.tables, attempt.session.catalog());
     let name = RelationName::new(&relation.schema, &*relation.name);
     let same_oid = members.iter().find(|own| own.remote_oid == relation.oid);
     match (members.iter().find(|own| own.remote == name), same_oid) {
         (Some(member), _) => Ok(Some(member.clone())),
-        (None, None) => Ok(None),
+        (None, None) if catalog.require(&name).is_ok() => Ok(None),
+        (None, None) => {
+            let message = format!(
+                "the published table \"{}.{name}\" does not exist here",
+                name.schema()
+            );
+            Err(
+                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                    .with_hint("Create it, and run ALTER SUBSCRIPTION ... REFRESH PUBLICATION."),
+            )
+        }
         (None, Some(member)) if member.local(&catalog).is_some_and(|own| own.name == name) => {
             Ok(Some(member.clone()))
         }
@@ -280,7 +291,8 @@ impl Tables {
         }
         let session = &mut attempt.session;
         let mut statements = Vec::new();
-        if can_truncate(&session.catalog(), &tables) {
+        // A table with pending checks cannot be truncated.
+        if !self.is_deferring && can_truncate(&session.catalog(), &tables) {
             let names = Sql::list(tables.iter().map(|table| Sql::relation(&table.name)));
             let restart = restarts_identity.then(|| sql!("RESTART IDENTITY"));
             let truncate = sql!("TRUNCATE {} {}", names, restart.unwrap_or_default());

@@ -18,7 +18,7 @@ use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, DataType, Failure, Result, Value, budget, text, threshold};
 
 use super::copy;
-use super::shape::{Change, Mapping, Search, Shape, Step, Verb, has_exact_equality};
+use super::shape::{Change, Mapping, Shape, Step, Verb};
 
 /// The numbers of rows that statements have. They are few, so that the statements are prepared once.
 const STATEMENT_ROWS: [usize; 2] = [64, 8];
@@ -216,10 +216,8 @@ impl Target {
     fn conversions(&self, shape: &Shape) -> Vec<Conversion> {
         let conversion = |(number, at): (usize, usize)| {
             let column = &self.table.columns[self.mapping.columns[at]];
-            // The stored value is compared by its text, and has the column's scale.
-            let is_rounded = shape.search == Search::Whole
-                && number >= shape.written.len()
-                && !has_exact_equality(column)
+            // The stored value has the column's scale.
+            let is_rounded = number >= shape.written.len()
                 && matches!(
                     column.data_type,
                     DataType::Numeric(_) | DataType::WideNumeric(..) | DataType::Rounded(..)

@@ -14,12 +14,12 @@ pub(super) fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c')
 }
 
-/// The character between elements. The text of a `box` has commas outside of parentheses.
+/// The character between elements, as in PostgreSQL and PostGIS.
 fn delimiter(element: Element) -> char {
-    if DataType::from(element) == BOX {
-        ';'
-    } else {
-        ','
+    match DataType::from(element) {
+        BOX => ';',
+        DataType::Geometry(_) | DataType::Geography(_) => ':',
+        _ => ',',
     }
 }
 
@@ -204,11 +204,18 @@ pub(super) fn parse(
     read: impl Fn(&str, &DataType) -> Result<Value>,
 ) -> Result<Value> {
     let data_type = DataType::from(element);
-    let (dimensions, items) = self::read(text, delimiter(element))?;
-    let items = items.into_iter();
-    let items = items.map(|item| item.map_or(Ok(Value::Null), |text| read(&text, &data_type)));
-    let items = items.collect::<Result<Vec<Value>>>()?;
-    Array::shaped(element, &dimensions, &items).map(Value::Array)
+    let split_at = |delimiter: char| {
+        let (dimensions, items) = self::read(text, delimiter)?;
+        let items = items.into_iter();
+        let items = items.map(|item| item.map_or(Ok(Value::Null), |text| read(&text, &data_type)));
+        let items = items.collect::<Result<Vec<Value>>>()?;
+        Array::shaped(element, &dimensions, &items).map(Value::Array)
+    };
+    match delimiter(element) {
+        // Older dumps have commas between geometries.
+        ':' => split_at(':').or_else(|failure| split_at(',').map_err(|_| failure)),
+        other => split_at(other),
+    }
 }
 
 /// Appends the text form of an array, using `show` to format each element.

@@ -293,7 +293,7 @@ pub(super) async fn replace_with_literals(
     }
 }
 
-/// Tells the change streams of the tables that have a type that their rows read differently from now on.
+/// Tells the change streams and replication slots of the tables that have a type that their rows read differently from now on.
 async fn reset_streams(ddl: &DdlContext, changed: &UserType, stop: &mut Stop) -> Result<()> {
     let catalog = ddl.catalog();
     let has_it = |table: &&Arc<Collection>| {
@@ -302,10 +302,15 @@ async fn reset_streams(ddl: &DdlContext, changed: &UserType, stop: &mut Stop) ->
             .any(|own| own.id == changed.id)
     };
     for table in catalog.all_collections().filter(has_it) {
-        if catalog.streams_of(table.id).next().is_some() {
-            let table = ddl.table(&table.name, |_| Ok(()), stop).await?;
+        let has_streams = catalog.streams_of(table.id).next().is_some();
+        if !has_streams && !catalog.is_replicated(table) {
+            continue;
+        }
+        let table = ddl.table(&table.name, |_| Ok(()), stop).await?;
+        if has_streams {
             stream_history::record(ddl, table.id, table.id, TableEvent::Reset).await?;
         }
+        crate::replication_history::before_type_change(ddl, &table).await?;
     }
     Ok(())
 }

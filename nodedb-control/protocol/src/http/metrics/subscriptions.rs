@@ -21,12 +21,13 @@ const STATES: [&str; 7] = [
 type Metric = (&'static str, &'static str, fn(&Listed) -> Option<f64>);
 
 #[rustfmt::skip]
-const METRICS: [Metric; 6] = [
+const METRICS: [Metric; 7] = [
     ("ndb_subscription_state", "0 streaming, 1 starting, 2 copying, 3 retrying, 4 stopped, 5 disabled, 6 held.", state),
     ("ndb_subscription_lag_seconds", "Age of the oldest commit that a subscription has not applied. Without a connection, the time since its last message.", |own| own.lag_seconds),
     ("ndb_subscription_copied_rows_total", "Rows that the first copies of a subscription have loaded.", |own| Some(own.progress.rows_copied as f64)),
     ("ndb_subscription_changes_total", "Changes that a subscription has applied.", |own| Some(own.progress.changes as f64)),
     ("ndb_subscription_missing_rows_total", "Updates and deletes of a subscription that found no row.", |own| Some(own.progress.missing_rows as f64)),
+    ("ndb_subscription_ignored_changes_total", "Changes of tables that wait for REFRESH PUBLICATION.", |own| Some(own.progress.ignored_changes as f64)),
     ("ndb_subscription_failures_total", "Failed attempts of a subscription to copy or to apply.", |own| Some((own.progress.apply_errors + own.progress.copy_errors) as f64)),
 ];
 

@@ -1,6 +1,6 @@
 //! Parses the commands of a replication connection. They have a small grammar of their own, which is not SQL.
 
-use nodedb_services::publisher::{Options, boolean};
+use nodedb_services::publisher::{Options, boolean, check_options_size};
 use nodedb_types::replication::PgLsn;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -132,6 +132,7 @@ pub fn parse(text: &str) -> Result<Option<Command>> {
     let command = if rest.eat("identify_system") {
         Command::IdentifySystem
     } else if rest.eat("create_replication_slot") {
+        check_options_size(text.len())?;
         create(&mut rest)?
     } else if rest.eat("drop_replication_slot") {
         Command::Drop {
@@ -139,6 +140,7 @@ pub fn parse(text: &str) -> Result<Option<Command>> {
             waits: rest.eat("wait"),
         }
     } else if rest.eat("start_replication") {
+        check_options_size(text.len())?;
         start(&mut rest)?
     } else {
         let mut others = ["base_backup", "read_replication_slot", "timeline_history"].into_iter();

@@ -105,6 +105,9 @@ impl Wal2Json {
             Some(row) if !settings.is_by_row && !settings.has(Flag::TypeModifiers) => {
                 row.text("typname")
             }
+            Some(row) if row.text("typname").trim_start_matches('_') == "bpchar" => {
+                column.data_type.name()
+            }
             Some(_) => lookup.format_type(oid, declared.type_modifier()),
         };
         let unquoted = type_name
