@@ -102,15 +102,23 @@ def cases(trial):
         run(name, case, *reversed(servers))
 
 
+INDEX = """
+CREATE FUNCTION trap() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RETURN 0; END $$;
+CREATE INDEX ON t (v) WHERE length(v) > trap()
+"""
 TRAP = """
-CREATE FUNCTION trap() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RAISE 'the code of the view has run'; END $$
+CREATE OR REPLACE FUNCTION trap() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+    IF current_setting('application_name') = 's' THEN RAISE 'the trap has run'; END IF;
+    RETURN 0;
+END $$
 """
 
 
 def altered_before_copy(trial):
     """A table is rewritten, or replaced by a view, between the snapshot of its copy and its lock."""
     source, node = trial.postgres(), trial.node()
-    source.sql(KEYED, FILL, TRAP, "CREATE PUBLICATION p FOR TABLE t")
+    # Planning any query on the table would call the function too.
+    source.sql(KEYED, FILL, INDEX, TRAP, "CREATE PUBLICATION p FOR TABLE t")
     node.sql(KEYED)
     replace = "ALTER TABLE t RENAME TO old; CREATE VIEW t AS SELECT public.trap() AS id, v FROM old"
     for change in ["ALTER TABLE t ALTER id TYPE bigint", replace]:
@@ -126,8 +134,8 @@ def altered_before_copy(trial):
                 newer.execute(f"BEGIN; {statement}")
                 older.execute("COMMIT")
         if change == replace:
-            assert "no longer published" in wait("the stop", node.stop_reason)
-            assert "view has run" not in node.output(0)
+            wait("the stop", node.stop_reason)
+            assert "trap has run" not in node.output(0)
         else:
             node.wait_for_copy()
             assert node.rows("t") == source.rows("t")

@@ -52,7 +52,7 @@ class Chain:
             server.sql(GATE)
         self.source.sql(FIRST_ROWS, *self.workload.every_value(0))
         write = lambda connection, r: connection.execute(self.workload.transaction(r))
-        self.writers = Repeater(trial, self.source, write, writers)
+        self.writers = Repeater(trial, self.source, write, writers, lead=200)
         self.writers.advance(20 * writers)
         self.hops = []
         for publisher, subscriber in itertools.pairwise(self.servers):

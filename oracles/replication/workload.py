@@ -1,6 +1,7 @@
 """Tables of every shape that replication treats differently, and random transactions on them."""
 
 import contextlib
+import math
 import random
 import threading
 
@@ -77,6 +78,8 @@ WORDS = ["NULL", "''", "'plain'", "'é\t\\N\n😀'", "'it''s'"]
 EXTENSIONS = ["citext", "hstore", "ltree", "vector", "postgis"]
 # These values name only objects that all servers have, and that every search path finds.
 SHARED_NAMES = {"aclitem": ["reader=r*w/reader"], "regclass": ["pg_class"], "regtype": ["integer"]}
+# NodeDB stores the -0 of a halfvec as 0, which is equal but has another text.
+NEGATIVE_ZERO = ("[65504,-0]", "[65504,0]")
 # These types have no binary form that means the same on another server.
 TEXT_ONLY = ("reg", "aclitem")
 TYPES_PER_TABLE = 8
@@ -112,7 +115,7 @@ def shared_types(source, others, is_binary):
         assert not lacking or type(others[0]) is type(source), f"no values for the types {lacking}"
         for name, texts in (VALUES | SHARED_NAMES).items():
             spelled = '"char"' if name == "char" else name
-            values = [f"{psycopg.sql.quote(text)}::{spelled}" for text in texts]
+            values = [f"{psycopg.sql.quote(text.replace(*NEGATIVE_ZERO))}::{spelled}" for text in texts]
             values = [value for value in values if not refusal(connections[0], f"SELECT {value}")]
             if not values or is_binary and name.startswith(TEXT_ONLY) or not is_stored(spelled):
                 continue
@@ -151,10 +154,14 @@ class Workload:
 
 
 class Repeater:
-    """Threads that call `step(connection, random)` on a server again and again, across its kills."""
+    """Threads that call `step(connection, random)` on a server again and again, across its kills.
 
-    def __init__(self, trial, server, step, threads=1):
+    They pause after `lead` steps more than `advance` has asked for. So they cannot outrun a slow subscriber without end.
+    """
+
+    def __init__(self, trial, server, step, threads=1, lead=math.inf):
         self.server, self.step, self.steps, self.error = server, step, 0, None
+        self._lead = self._limit = lead
         self._is_over = threading.Event()
         seeds = [random.Random(trial.random.random()) for _ in range(threads)]
         self._threads = [threading.Thread(target=self._repeat, args=[seed], daemon=True) for seed in seeds]
@@ -167,8 +174,9 @@ class Repeater:
             try:
                 with self.server.connect(prepare_threshold=None) as connection:
                     while not self._is_over.wait(0.02):
-                        self.step(connection, r)
-                        self.steps += 1
+                        if self.steps < self._limit:
+                            self.step(connection, r)
+                            self.steps += 1
             except (psycopg.OperationalError, psycopg.errors.UniqueViolation):
                 # A lost connection, a deadlock, or a race for a key.
                 continue
@@ -178,6 +186,7 @@ class Repeater:
 
     def advance(self, steps):
         wanted = self.steps + steps
+        self._limit = wanted + self._lead
         wait(f"{steps} more steps", lambda: self.error or self.steps >= wanted)
         if self.error:
             raise self.error

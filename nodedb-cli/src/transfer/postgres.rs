@@ -13,7 +13,6 @@ use tokio_postgres::config::{Host, SslMode};
 use tokio_postgres::{Client, Config, NoTls};
 use tokio_rustls::rustls;
 
-use super::target::count;
 use super::{Column, Plan, Sink, Source, Step, Table};
 use crate::dump::{Row, ask, told};
 use crate::login;
@@ -28,6 +27,16 @@ const SETTINGS: &str = "SET search_path = ''; SET DateStyle = 'ISO, MDY'; SET In
     SET standard_conforming_strings = on; SET extra_float_digits = 3; SET TimeZone = 'UTC'; SET bytea_output = hex; \
     SET row_security = off; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0; \
     SELECT set_config(name, 'view', false) FROM pg_settings WHERE name = 'restrict_nonsystem_relation_kind'";
+
+/// Counts the rows of a `COPY`.
+struct Lines(u64);
+
+impl Sink for Lines {
+    async fn add(&mut self, piece: &[u8]) -> Result<()> {
+        self.0 += piece.iter().filter(|byte| **byte == b'\n').count() as u64;
+        Ok(())
+    }
+}
 
 pub(super) struct Postgres {
     client: Client,
@@ -230,18 +239,26 @@ impl Source for Postgres {
     }
 
     async fn count(&self, table: usize) -> Result<u64> {
-        let only = format!("ONLY {}", self.tables[table].name);
-        self.go_on(count(&self.client, &only).await).await
+        let mut columns = self.tables[table].columns.iter();
+        let first = columns.position(|own| own.generated.is_none());
+        let mut lines = Lines(0);
+        self.read(table, first.as_slice(), &mut lines).await?;
+        Ok(lines.0)
     }
 
     async fn read(&self, table: usize, columns: &[usize], into: &mut impl Sink) -> Result<()> {
-        let table = &self.tables[table];
-        let names: Vec<&str> = columns.iter().map(|at| &*table.columns[*at].name).collect();
-        let sql = format!(
-            "COPY (SELECT {} FROM ONLY {}) TO STDOUT",
-            names.join(", "),
-            table.name
-        );
+        let Table {
+            name, columns: all, ..
+        } = &self.tables[table];
+        let names = Vec::from_iter(columns.iter().map(|at| &*all[*at].name)).join(", ");
+        // Planning a query can run code of the table's owner. Only generated columns need one.
+        let sql = if columns.iter().any(|at| all[*at].generated.is_some()) {
+            format!("COPY (SELECT {names} FROM ONLY {name}) TO STDOUT")
+        } else if columns.is_empty() {
+            format!("COPY {name} TO STDOUT")
+        } else {
+            format!("COPY {name} ({names}) TO STDOUT")
+        };
         let copied = async {
             let failed = |error| anyhow!(told(&error));
             let mut rows = std::pin::pin!(self.client.copy_out(&sql).await.map_err(failed)?);

@@ -101,7 +101,8 @@ impl Target {
     }
 
     pub async fn count(&self, table: &str) -> Result<u64> {
-        count(&self.0, table).await
+        let counted = self.ask(&format!("SELECT count(*) FROM {table}")).await?;
+        Ok(counted.first().map_or("", |row| row.text(0)).parse()?)
     }
 
     /// Runs a query on the import's target server and hashes its rows, for comparison with the source.
@@ -235,12 +236,6 @@ impl Target {
         }
         Ok(())
     }
-}
-
-/// Counts the rows of `table`, which can be anything that may follow `FROM`.
-pub(super) async fn count(client: &Client, table: &str) -> Result<u64> {
-    let counted = ask(client, &format!("SELECT count(*) FROM {table}")).await?;
-    Ok(counted.first().map_or("", |row| row.text(0)).parse()?)
 }
 
 fn definition(table: &Table) -> String {

@@ -56,6 +56,15 @@ pub(crate) fn changed_tables(
     all
 }
 
+/// Returns what a record keeps of a table. No reader needs a default, which can be long.
+fn recorded(catalog: &Snapshot, table: &Collection) -> Option<Version> {
+    let mut table = for_readers(table);
+    for column in table.columns.iter_mut().filter(|own| !own.is_generated) {
+        column.default = None;
+    }
+    Version::of(catalog, &Arc::new(table))
+}
+
 async fn write(ddl: &DdlContext, object: CollectionId, record: Record) -> Result<()> {
     let row = record.row(ddl.worker().node.clock.next(), ddl.database(), object)?;
     let row = store::row_write(REPLICATION_HISTORY, &row)?;
@@ -73,7 +82,7 @@ pub(crate) async fn truncated(ddl: &DdlContext, table: &Collection, how: Truncat
 /// Records a locked table as it is, before the statement changes a type that it uses.
 pub(crate) async fn before_type_change(ddl: &DdlContext, table: &Collection) -> Result<()> {
     let catalog = ddl.catalog();
-    let version = Version::of(&catalog, &Arc::new(for_readers(table)));
+    let version = recorded(&catalog, table);
     if let Some(version) = version.filter(|_| catalog.has_live_slots()) {
         write(
             ddl,
@@ -91,10 +100,8 @@ pub(crate) async fn after_statement(ddl: &DdlContext, before: &Snapshot) -> Resu
     if !after.has_live_slots() {
         return Ok(());
     }
-    let version = |catalog: &Snapshot, table: &Option<Arc<Collection>>| {
-        let table = Arc::new(for_readers(table.as_ref()?));
-        Version::of(catalog, &table)
-    };
+    let version =
+        |catalog: &Snapshot, table: &Option<Arc<Collection>>| recorded(catalog, table.as_ref()?);
     for (id, (old, new)) in changed_tables(ddl, before) {
         let earlier = version(before, &old);
         if let Some(new) = new.as_ref().filter(|own| after.is_replicated(own))

@@ -50,7 +50,15 @@ pub fn create<'a>(
         locks::require_cluster_version(worker, REPLICATION_VERSION, "a replication slot")?;
         locks::check_not_dropped(worker)?;
         let catalogs = worker.node.catalogs.snapshots();
-        if catalogs.iter().flat_map(|own| own.all_slots()).count() >= REPLICATION_SLOTS_MAX {
+        // The claimed names include this slot's, and those of others that are being created.
+        let mut names = worker.node.sessions.slots.claimed();
+        names.extend(
+            catalogs
+                .iter()
+                .flat_map(|own| own.all_slots())
+                .map(|own| (*own.name).to_owned()),
+        );
+        if names.len() > REPLICATION_SLOTS_MAX {
             let message = "all replication slots are in use";
             return Err(Failure::new(SqlState::ConfigurationLimitExceeded, message)
                 .with_hint("Drop one with pg_drop_replication_slot."));

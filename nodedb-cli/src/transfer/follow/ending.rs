@@ -89,7 +89,12 @@ pub async fn finish(source_url: &str, url: Option<&str>) -> Result<Exit> {
     report.print()
 }
 
-/// The names of the tables whose rows differ between both sides. Columns that only the target has do not count.
+/// Begins a transaction that may read the tables of all roles.
+fn begin_reading() -> String {
+    format!("BEGIN READ ONLY; {}", guard::local(guard::READING))
+}
+
+/// The names of the tables whose rows differ between both sides. Generated columns, and those that only the target has, do not count.
 async fn differing(
     tables: &[Listed<'_>],
     source: &Postgres,
@@ -99,18 +104,18 @@ async fn differing(
         tables.len() as u64,
         "comparing {bar:32} {pos} of {len}  {wide_msg}",
     )?;
-    let begin = format!("BEGIN READ ONLY; {}", guard::local(guard::READING));
     let mut names = Vec::new();
     for (at, Table { name, columns, .. }) in tables {
         bar.set_message(name.clone());
-        let list = Vec::from_iter(columns.iter().map(|column| &*column.name)).join(", ");
+        let stored =
+            Vec::from_iter((0..columns.len()).filter(|at| columns[*at].generated.is_none()));
+        let list = Vec::from_iter(stored.iter().map(|at| &*columns[*at].name)).join(", ");
         let query = format!("SELECT {list} FROM ONLY {name}");
         let compared = async {
-            target.ask(&begin).await?;
+            target.ask(&begin_reading()).await?;
             let (ours, mut theirs) = target.digest(&query, Fractions::Exactly, 0).await?;
             target.ask("COMMIT").await?;
-            let all = Vec::from_iter(0..columns.len());
-            source.read(*at, &all, &mut theirs).await?;
+            source.read(*at, &stored, &mut theirs).await?;
             anyhow::Ok(ours == theirs)
         };
         let failed = || format!("the rows of {name} cannot be compared; {GOES_ON}");
@@ -140,7 +145,11 @@ async fn fill_if_empty((at, table): Listed<'_>, source: &Postgres, target: &Targ
             "the source has a table {name}, which the server lacks; {GOES_ON}\n  Create it on the server. The next --finish copies its rows."
         );
     }
-    if target.count(name).await? > 0 {
+    let rows = source.count(at).await?;
+    target.ask(&begin_reading()).await?;
+    let has_rows = target.count(name).await? > 0;
+    target.ask("COMMIT").await?;
+    if has_rows || rows == 0 {
         return Ok(());
     }
     let query = format!(
@@ -156,8 +165,8 @@ async fn fill_if_empty((at, table): Listed<'_>, source: &Postgres, target: &Targ
     target
         .ask("BEGIN; SET LOCAL session_replication_role = replica")
         .await?;
-    let loaded = load(source, at, &table, source.count(at).await?, target).await;
-    loaded.with_context(|| format!("the rows of {name} cannot be copied; {GOES_ON}"))?;
+    let loaded = load(source, at, &table, rows, target).await;
+    loaded.with_context(|| format!("the rows of {name} cannot be copied, which needs that the importing role owns it; {GOES_ON}"))?;
     target.ask("COMMIT").await.map(drop)
 }
 

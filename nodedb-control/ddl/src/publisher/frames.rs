@@ -59,7 +59,7 @@ impl Frame {
             failure = failure.with_detail(detail);
         }
         if let Some(hint) = field(b'H') {
-            failure = failure.with_hint(hint);
+            failure = failure.with_hint(format!("The publisher says: {hint}"));
         }
         failure.without_retry()
     }

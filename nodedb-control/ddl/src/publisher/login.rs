@@ -2,6 +2,8 @@
 
 use bytes::BufMut;
 use md5::{Digest, Md5};
+use nodedb_transaction::execute::bulk;
+use nodedb_transaction::node::Worker;
 use nodedb_transaction::random::random;
 use nodedb_types::replication::connection::{ChannelBinding, ConnectionString};
 use nodedb_types::replication::{Reader, malformed};
@@ -72,6 +74,7 @@ impl Publisher {
     /// `name` is the default of `application_name`.
     pub(super) async fn log_in(
         &mut self,
+        worker: &Worker,
         options: &ConnectionString,
         name: &str,
         certificate_hash: Option<Vec<u8>>,
@@ -98,7 +101,7 @@ impl Publisher {
                 let hashed = md5(&md5(password?, options.user.as_bytes()), &request.0);
                 self.answer(format!("md5{hashed}\0").as_bytes()).await?;
             }
-            SASL => self.prove(password?, binding).await?,
+            SASL => self.prove(worker, password?, binding).await?,
             _ => return Err(Failure::unsupported("the publisher's method of login")),
         }
         self.expect(OK).await?;
@@ -125,14 +128,21 @@ impl Publisher {
         self.outgoing.write(&frame(b'p', body)).await
     }
 
-    async fn prove(&mut self, password: &str, binding: Option<Vec<u8>>) -> Result<()> {
+    async fn prove(
+        &mut self,
+        worker: &Worker,
+        password: &str,
+        binding: Option<Vec<u8>>,
+    ) -> Result<()> {
         let mechanism = binding.as_ref().map_or(MECHANISM, |_| BOUND_MECHANISM);
         let proof = Proof::new(password, random()?).bound_to(binding);
         let (mut body, first) = (format!("{mechanism}\0").into_bytes(), proof.first());
         body.put_u32(first.len() as u32);
         body.put_slice(first.as_bytes());
         self.answer(&body).await?;
-        let (last, expected) = proof.answer(text_of(&self.expect(SASL_CONTINUE).await?)?)?;
+        let challenge = text_of(&self.expect(SASL_CONTINUE).await?)?.to_owned();
+        // The publisher chooses the number of iterations.
+        let (last, expected) = bulk::aside(worker, move || proof.answer(&challenge)).await??;
         self.answer(last.as_bytes()).await?;
         if is_same(&self.expect(SASL_FINAL).await?.0, expected.as_bytes()) {
             Ok(())

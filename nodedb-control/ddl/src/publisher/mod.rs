@@ -104,7 +104,9 @@ impl Publisher {
                     version: 0,
                 };
                 let hash = stream.certificate_hash;
-                publisher.log_in(&options, &subscription.name, hash).await?;
+                publisher
+                    .log_in(worker, &options, &subscription.name, hash)
+                    .await?;
                 Ok(publisher)
             };
             let end_ns = runtime.now_ns() + u64::from(options.timeout_seconds) * 1_000_000_000;

@@ -26,6 +26,15 @@ pub struct Published {
 /// it is generated. `type_name` is for the hint.
 pub fn local_column(table: &Collection, name: &str, type_name: &str) -> Result<usize> {
     let relation = format!("{}.{}", quoted(table.name.schema()), quoted(&table.name));
+    // It comes from the publisher, and a superuser may run the hint.
+    let is_harmless = |letter: char| letter.is_alphanumeric() || " _.[]\"".contains(letter);
+    let (base, modifier) = type_name.split_once('(').unwrap_or((type_name, ")"));
+    let (modifier, rest) = modifier.split_once(')').unwrap_or((";", ""));
+    let is_plain = [base, rest].concat().chars().all(is_harmless)
+        && modifier
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || ",-".contains(letter));
+    let type_name = if is_plain { type_name } else { "..." };
     let (code, problem, repair) = match table.column(name) {
         Some(at) if !table.columns[at].is_generated => return Ok(at),
         Some(_) => (
@@ -170,21 +179,22 @@ impl Publisher {
         if !self.has_its_name(table).await? {
             return Ok(false);
         }
-        // The query locks the partitions. `pg_class` is read at the snapshot, and the function reads the present.
         let oid = table.oid;
-        // reason: only the publisher parses it.
-        let mut rewritten = format!(
-            "{query} LIMIT 0; SELECT 1 FROM pg_catalog.pg_class c \
-             WHERE c.relfilenode <> 0 AND c.relfilenode IS DISTINCT FROM pg_catalog.pg_relation_filenode(c.oid) AND c.oid "
-        );
-        rewritten += &if table.is_partitioned {
+        let mut tables = format!("= {oid}");
+        // Planning locks the partitions. It can run code of their owner, so it is done only where the copy needs a plan too.
+        if table.is_partitioned {
+            self.query(&format!("{query} LIMIT 0")).await?;
             // reason: only the publisher parses it.
-            format!(
+            tables = format!(
                 "IN (SELECT relid::oid FROM pg_catalog.pg_partition_tree({oid}::oid::regclass))"
-            )
-        } else {
-            format!("= {oid}")
-        };
+            );
+        }
+        // `pg_class` is read at the snapshot, and the function reads the present.
+        // reason: only the publisher parses it.
+        let rewritten = format!(
+            "SELECT 1 FROM pg_catalog.pg_class c WHERE c.oid {tables} AND c.relfilenode <> 0 \
+             AND c.relfilenode IS DISTINCT FROM pg_catalog.pg_relation_filenode(c.oid)"
+        );
         Ok(self.query(&rewritten).await?.is_empty())
     }
 

@@ -404,6 +404,10 @@ pub(super) async fn copy(
     let rules = context.testing(new);
     let mut load = match replicated {
         Some(table) => {
+            let context = StatementContext {
+                catalog_version: ddl.command.transaction.catalog_version(),
+                ..context.clone()
+            };
             let load = Box::pin(Load::of_insert(&context, table)).await?;
             Some(load.ok_or_else(|| Failure::internal("a new table with constraints"))?)
         }

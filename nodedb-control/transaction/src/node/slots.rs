@@ -59,6 +59,13 @@ impl Slots {
         self.holders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The names for which a [`SlotGuard`] exists.
+    pub fn claimed(&self) -> BTreeSet<String> {
+        let all = self.holders();
+        let claimed = all.iter().filter(|(_, own)| own.is_claimed);
+        claimed.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Calls `advance` with the first commit that a reader of the slot may still read. No reader begins meanwhile.
     pub fn with_limit(&self, name: &str, advance: impl FnOnce(CommitTs)) {
         let all = self.holders();

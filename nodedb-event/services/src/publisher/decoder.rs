@@ -24,7 +24,7 @@ use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
 
 use super::commit::Commit;
 use super::pgoutput::PgOutput;
-use super::plugin::{BinaryEncoder, Options, Output, Plugin, Values, Writer};
+use super::plugin::{BinaryEncoder, Options, Output, Plugin, Values, Writer, passable};
 use super::route::{Change, Route};
 use super::slot::{OpenSlot, check_allowed};
 use super::timeline::{Definitions, Source, Timeline, horizon};
@@ -198,6 +198,7 @@ impl<'a> Decoder<'a> {
                 messages: Vec::new(),
                 bytes: 0,
                 values: Values::of(session),
+                account: deadline.account(node),
             },
             chunks,
             position: slot.position().commit_ts.max(start.next_commit()),
@@ -263,7 +264,8 @@ impl<'a> Decoder<'a> {
 
     /// Loads the definitions from the position on, and checks the reader's rights again.
     async fn load(&mut self) -> Result<(Timeline, Routes)> {
-        let mut timeline = Timeline::load(self.session.worker(), self.position).await?;
+        let (worker, account) = (self.session.worker(), self.out.account.clone());
+        let mut timeline = Timeline::load(worker, self.position, account).await?;
         // Afterwards, because the records that a lost slot needs are deleted.
         self.slot.check_not_lost()?;
         check_allowed(self.session)?;
@@ -326,7 +328,7 @@ impl<'a> Decoder<'a> {
         mut from: EventPosition,
         until: CommitTs,
     ) -> Result<EventPosition> {
-        let account = self.deadline.account(&self.session.worker().node);
+        let account = self.out.account.clone();
         let begin = |commit_ts| Commit::new(commit_ts, account.clone());
         let mut open = routes.is_one_commit.then(|| begin(self.position));
         loop {
@@ -463,10 +465,10 @@ impl<'a> Decoder<'a> {
 /// Creates the error for a commit whose changes would get the LSNs of earlier ones (L2).
 fn too_large(commit_ts: CommitTs) -> Failure {
     let message = format!("a commit has more than {COMMIT_CHANGES_MAX} changes");
-    Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(format!(
-        "Advance the slot to {}, and copy the tables again.",
-        PgLsn::after(commit_ts)
-    ))
+    passable(
+        Failure::new(SqlState::ProgramLimitExceeded, message),
+        commit_ts,
+    )
 }
 
 fn miscounted() -> Failure {

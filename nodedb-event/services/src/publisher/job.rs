@@ -63,7 +63,14 @@ impl BackgroundJob for SlotUpkeep {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let node = &context.worker.node;
-            let (mut marks, mut outcome) = (std::mem::take(&mut self.marks), Ok(()));
+            // It comes first, so that the same pass stores the slots that it gives up.
+            let mut outcome = Ok(());
+            if !self.has_no_history || !self.marks.is_empty() {
+                let is_empty = prune(&context.worker, &self.marks).await;
+                self.has_no_history = matches!(is_empty, Ok(true)) && self.marks.is_empty();
+                outcome = is_empty.map(drop);
+            }
+            let mut marks = std::mem::take(&mut self.marks);
             for catalog in node.catalogs.all() {
                 let (worker, now) = (context.worker.with_catalog(catalog.clone()), catalog.load());
                 for slot in now.all_slots() {
@@ -72,10 +79,6 @@ impl BackgroundJob for SlotUpkeep {
                     self.marks.insert(slot.id, own);
                 }
                 outcome = outcome.and(end_events(&worker).await);
-            }
-            if !self.has_no_history || !self.marks.is_empty() {
-                let is_empty = prune(&context.worker, &self.marks).await?;
-                self.has_no_history = is_empty && self.marks.is_empty();
             }
             outcome
         })
@@ -140,7 +143,7 @@ async fn tend(worker: &Rc<Worker>, slot: &Arc<Slot>, marks: &mut Marks) -> Resul
 
 /// Moves a slot to the next change of its database. Fails with 55000 if the log at its position `from` is gone.
 async fn look_at_log(
-    worker: &Worker,
+    worker: &Rc<Worker>,
     slot: &Slot,
     from: CommitTs,
     marks: &mut Marks,
@@ -178,9 +181,9 @@ async fn look_at_log(
 
 /// Returns the first commit from `from` on that changes rows of the database, and true. If there is none, it returns where
 /// the search has ended, and false.
-async fn next_change(worker: &Worker, mut from: CommitTs) -> Result<(CommitTs, bool)> {
+async fn next_change(worker: &Rc<Worker>, mut from: CommitTs) -> Result<(CommitTs, bool)> {
     let end = horizon(&worker.node).await;
-    let mut timeline = Timeline::load(worker, from).await?;
+    let mut timeline = Timeline::load(worker, from, session(worker)?.account()).await?;
     while from < end {
         let span = timeline.advance(from);
         if !span.truncated.is_empty() {

@@ -138,7 +138,20 @@ impl PgOutput {
                 )),
             })
         };
-        route.layout().columns.iter().map(field).collect()
+        let mut memory = out.row_memory();
+        let counted = |field: Result<Field>| {
+            if let Ok(Field::Text(bytes) | Field::Binary(bytes)) = &field {
+                memory.add(bytes.len())?;
+            }
+            field
+        };
+        route
+            .layout()
+            .columns
+            .iter()
+            .map(field)
+            .map(counted)
+            .collect()
     }
 
     fn old_row(&self, route: &Route, row: &[u8], out: &Writer) -> Result<OldRow> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_control::session::Session;
 use nodedb_expr::catalog::lookup::CatalogLookup;
 use nodedb_expr::function::registry;
@@ -14,7 +15,7 @@ use nodedb_types::replication::PgLsn;
 use nodedb_types::row::RowView;
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::text::{self, Style};
-use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState, Value};
+use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState, Value, budget};
 
 use super::route::{Change, Route, Selection};
 use super::timeline::Definitions;
@@ -32,6 +33,10 @@ pub fn check_options_size(bytes: usize) -> Result<()> {
 }
 
 const OPTIONS_BYTES_MAX: usize = 256 << 10;
+/// An update has two rows, and PostgreSQL's clients take no message of 1 GiB.
+const SENT_ROW_BYTES_MAX: usize = 500 << 20;
+/// A value is in memory by itself, in its message and in the socket's buffer.
+const ROW_COPIES: usize = 3;
 
 /// Encodes a value in PostgreSQL's binary format, with text in the given encoding.
 pub type BinaryEncoder = fn(&Value, Declared, Encoding) -> Result<Vec<u8>>;
@@ -55,9 +60,47 @@ pub(super) struct Writer {
     pub messages: Vec<Output>,
     pub bytes: usize,
     pub values: Values,
+    pub account: Arc<MemoryAccount>,
+}
+
+/// The memory for the values of a row while they become a message. A short row can have a long text, as with `char(n)`.
+pub(super) struct RowMemory {
+    charge: Charge,
+    commit_ts: CommitTs,
+}
+
+impl RowMemory {
+    /// Counts a converted value. Fails with 53200 if there is no memory for the row, and with 54000 if it is too long.
+    pub fn add(&mut self, bytes: usize) -> Result<()> {
+        budget::scan(bytes);
+        let added = if self.charge.bytes() / ROW_COPIES + bytes > SENT_ROW_BYTES_MAX {
+            Err(Failure::new(
+                SqlState::ProgramLimitExceeded,
+                "a row is too long for a replication slot",
+            ))
+        } else {
+            self.charge.add(ROW_COPIES * bytes)
+        };
+        added.map_err(|failure| passable(failure, self.commit_ts))
+    }
+}
+
+/// Adds the hint for a commit that cannot be sent.
+pub(super) fn passable(failure: Failure, commit_ts: CommitTs) -> Failure {
+    let end = PgLsn::after(commit_ts);
+    failure.with_hint(format!(
+        "To leave out this commit, advance the slot to {end}."
+    ))
 }
 
 impl Writer {
+    pub fn row_memory(&self) -> RowMemory {
+        RowMemory {
+            charge: Charge::new(self.account.clone()),
+            commit_ts: self.commit_ts,
+        }
+    }
+
     /// The LSN of the next change.
     pub fn lsn(&self) -> PgLsn {
         PgLsn::of_change(self.commit_ts, self.left)

@@ -136,7 +136,10 @@ impl Route {
         let own = versions(self.named().first_id());
         let own = own.ok_or_else(|| Failure::internal("a table without a definition"))?;
         let parent = |of: &&Versions| versions(of[0].0.properties.partition.as_ref()?.parent);
-        let mut above = std::iter::successors(Some(own), parent).skip(1);
+        // The last definitions of dropped tables are from different times, and can form a cycle.
+        let mut above = std::iter::successors(Some(own), parent)
+            .skip(1)
+            .take(timeline.versions.len());
         let names = Vec::from_iter(read.iter().map(|at| &self.named().columns[*at].name));
         let through = |other: &Versions| {
             let columns: Option<Vec<_>> =

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_expr::publication::Publication;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::replication_history::{Record, Truncation, Version};
@@ -13,7 +14,11 @@ use nodedb_transaction::catalog::stream_history::ANY_STREAM;
 use nodedb_transaction::catalog::system::{REPLICATION_HISTORY, integer};
 use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::persist::store;
-use nodedb_types::{Collection, CollectionId, CommitTs, NamespaceId, RelationName, Result, Value};
+use nodedb_types::{
+    Collection, CollectionId, CommitTs, NamespaceId, RelationName, Result, Value, budget,
+};
+
+const RECORDS_AT_A_TIME: usize = 32;
 
 /// The definitions at one time. Tables are listed by their first ids.
 #[derive(Clone, Default)]
@@ -31,6 +36,7 @@ pub struct Timeline {
     pub versions: BTreeMap<CollectionId, Vec<(Arc<Collection>, NamespaceId)>>,
     /// The changes to come. Unlike a stored record, each has the object as it is *after* the change.
     changes: VecDeque<(CommitTs, CollectionId, Record)>,
+    _memory: Charge,
 }
 
 pub struct Span {
@@ -60,6 +66,35 @@ pub async fn horizon(node: &Node) -> CommitTs {
     CommitTs(now.0 + 1)
 }
 
+/// Reads the records of the worker's database from the commit `from` on. Each comes with its commit and its key.
+async fn read_records(
+    worker: &Worker,
+    from: CommitTs,
+    memory: &mut Charge,
+) -> Result<Vec<((CommitTs, i64), (CollectionId, Record))>> {
+    let (database, mut commits) = (Value::Int8(worker.database().0.into()), BTreeMap::new());
+    for row in store::read_with_commits(worker, REPLICATION_HISTORY, None, 2).await? {
+        let commit_ts = CommitTs(integer(&row[2])?.cast_unsigned());
+        if row[1] == database && commit_ts >= from {
+            commits.insert(integer(&row[0])?, commit_ts);
+        }
+    }
+    let (keys, mut records) = (
+        Vec::from_iter(commits.keys().copied().map(Value::Int8)),
+        Vec::new(),
+    );
+    for keys in keys.chunks(RECORDS_AT_A_TIME) {
+        let keys = Some(store::with_keys(worker, keys)?);
+        for row in store::read(worker, REPLICATION_HISTORY, keys, usize::MAX, None).await? {
+            let (key, (record, bytes)) =
+                (integer(&row[0])?, budget::measure(|| Record::read(&row)));
+            memory.add(bytes)?;
+            records.push(((commits[&key], key), record?));
+        }
+    }
+    Ok(records)
+}
+
 impl Definitions {
     /// Sets an object to what `record` has, and returns what it was.
     fn exchange(&mut self, object: CollectionId, record: Record) -> Record {
@@ -86,19 +121,16 @@ impl Definitions {
 
 impl Timeline {
     /// Loads the timeline from the commit `from` on. It is right up to a [`horizon`] that was taken before, and up to later
-    /// ones while the catalog keeps its version.
-    pub async fn load(worker: &Worker, from: CommitTs) -> Result<Timeline> {
+    /// ones while the catalog keeps its version. Its records are charged to `account`.
+    pub async fn load(
+        worker: &Worker,
+        from: CommitTs,
+        account: Arc<MemoryAccount>,
+    ) -> Result<Timeline> {
         // In this order, so that every change in the catalog has its records.
         let catalog = worker.catalog.load();
-        let rows = store::read_with_commits(worker, REPLICATION_HISTORY, None, usize::MAX).await?;
-        let (database, mut records) = (Value::Int8(worker.database().0.into()), Vec::new());
-        for mut row in rows.into_iter().filter(|row| row[1] == database) {
-            let commit_ts = CommitTs(integer(&row.pop().unwrap_or(Value::Null))?.cast_unsigned());
-            if commit_ts >= from {
-                records.push(((commit_ts, integer(&row[0])?), Record::read(&row)?));
-                tokio::task::coop::consume_budget().await;
-            }
-        }
+        let mut memory = Charge::new(account);
+        let mut records = read_records(worker, from, &mut memory).await?;
         records.sort_by_key(|(order, _)| *order);
         let (mut definitions, mut versions) = (Definitions::default(), BTreeMap::new());
         for table in catalog.all_collections() {
@@ -126,6 +158,7 @@ impl Timeline {
             definitions,
             versions,
             changes,
+            _memory: memory,
         })
     }
 

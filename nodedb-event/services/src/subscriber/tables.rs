@@ -66,25 +66,14 @@ fn undescribed() -> Failure {
     malformed("a table was not described")
 }
 
-/// Finds the member for a table by its name on the publisher at the last refresh, or else by its name here. Returns `None` for
-/// a table that waits for a refresh. Fails with 55000 if there is no local table.
+/// Finds the member for a table by its name on the publisher at the last refresh, or else by its name here.
 fn member_of(attempt: &Attempt, relation: &Relation) -> Result<Option<Member>> {
     let (members, catalog) = (&attempt.definition.tables, attempt.session.catalog());
     let name = RelationName::new(&relation.schema, &*relation.name);
     let same_oid = members.iter().find(|own| own.remote_oid == relation.oid);
     match (members.iter().find(|own| own.remote == name), same_oid) {
         (Some(member), _) => Ok(Some(member.clone())),
-        (None, None) if catalog.require(&name).is_ok() => Ok(None),
-        (None, None) => {
-            let message = format!(
-                "the published table \"{}.{name}\" does not exist here",
-                name.schema()
-            );
-            Err(
-                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-                    .with_hint("Create it, and run ALTER SUBSCRIPTION ... REFRESH PUBLICATION."),
-            )
-        }
+        (None, None) => Ok(None),
         (None, Some(member)) if member.local(&catalog).is_some_and(|own| own.name == name) => {
             Ok(Some(member.clone()))
         }
@@ -153,13 +142,6 @@ impl Tables {
         }
         self.flush(attempt).await?;
         let member = member_of(attempt, &relation)?;
-        if member.is_none() {
-            tracing::info!(
-                subscription = %attempt.definition.name,
-                table = %relation.name,
-                "a published table is not followed until REFRESH PUBLICATION"
-            );
-        }
         let started = |member: Member| attempt.state.start_of(&member).map(|at| (member, at));
         let described = Described {
             _memory: self.charge(bytes + (4 + relation.columns.len()) * ITEM_BYTES)?,
@@ -173,8 +155,28 @@ impl Tables {
     }
 
     /// Returns whether a change that commits at `lsn` is applied to a table, and counts it. The table's copy may have it already.
-    fn admit(&mut self, oid: u32, lsn: PgLsn) -> Result<bool> {
-        let member = &self.described.get(&oid).ok_or_else(undescribed)?.member;
+    /// Fails with 55000 if there is no local table that a refresh could copy it to.
+    fn admit(&mut self, attempt: &Attempt, oid: u32, lsn: PgLsn) -> Result<bool> {
+        let Described {
+            member, relation, ..
+        } = self.described.get(&oid).ok_or_else(undescribed)?;
+        if member.is_none() {
+            let (schema, name) = (&relation.schema, &*relation.name);
+            if attempt
+                .session
+                .catalog()
+                .require(&RelationName::new(schema, name))
+                .is_err()
+            {
+                let message =
+                    format!("the published table \"{schema}.{name}\" does not exist here");
+                return Err(
+                    Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
+                        "Create it, and run ALTER SUBSCRIPTION ... REFRESH PUBLICATION.",
+                    ),
+                );
+            }
+        }
         let is_wanted = member.as_ref().is_some_and(|(_, start)| lsn >= *start);
         self.counts.changes += usize::from(is_wanted);
         self.counts.ignored_changes += u64::from(member.is_none());
@@ -200,7 +202,7 @@ impl Tables {
             } => return Box::pin(self.truncate(attempt, &relations, restarts_identity, lsn)).await,
             _ => return Err(Failure::internal("a message is no change")),
         };
-        if !self.admit(oid, lsn)? {
+        if !self.admit(attempt, oid, lsn)? {
             return Ok(());
         }
         // The first change that waits locks its table, which then gets no new trigger.
@@ -283,7 +285,7 @@ impl Tables {
         self.flush(attempt).await?;
         let mut tables = Vec::new();
         for oid in BTreeSet::from_iter(oids) {
-            if self.admit(*oid, lsn)?
+            if self.admit(attempt, *oid, lsn)?
                 && let Some((member, _)) = &self.described[oid].member
             {
                 tables.push(attempt.lock(member).await?);

@@ -176,9 +176,12 @@ impl Wal2Json {
         out: &Writer,
     ) -> Result<Cells<'c>> {
         let (view, mut cells) = (RowView::new(row)?, Vec::new());
+        let mut memory = out.row_memory();
         for (at, column) in columns {
             if only.is_none_or(|only| only.contains(at)) {
-                cells.push((column, self.json(column, value(table, &view, *at)?, out)?));
+                let json = self.json(column, value(table, &view, *at)?, out)?;
+                memory.add(json.len())?;
+                cells.push((column, json));
             }
         }
         Ok(cells)
