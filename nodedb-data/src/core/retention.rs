@@ -380,11 +380,6 @@ mod tests {
         assert_eq!(one.first_needed(u64::MAX), 3);
         assert_eq!(other.first_needed(10), 0);
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn a_reader_needs_the_rows_of_a_load_until_it_has_passed_its_commit() {

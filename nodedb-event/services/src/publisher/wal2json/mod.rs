@@ -32,6 +32,8 @@ const BYTEA: u32 = 17;
 const DOCUMENT_BYTES_MAX: usize = 1 << 30;
 
 /// The members of a JSON object, each with its value as JSON.
+/// A member of an object, with the flag that asks for it, its name and what computes its value.
+type Optional<'a> = (Option<Flag>, &'static str, &'a dyn Fn() -> String);
 type Members = Vec<(&'static str, String)>;
 
 pub struct Wal2Json {
@@ -81,10 +83,7 @@ impl Wal2Json {
     }
 
     /// Keeps the members whose flags are set. `None` stands for a member that is always sent.
-    fn chosen<const N: usize>(
-        &self,
-        all: [(Option<Flag>, &'static str, &dyn Fn() -> String); N],
-    ) -> Members {
+    fn chosen<const N: usize>(&self, all: [Optional<'_>; N]) -> Members {
         let chosen = all
             .into_iter()
             .filter(|own| own.0.is_none_or(|flag| self.settings.has(flag)));
