@@ -13,6 +13,7 @@ UNIQUE = f"{KEYED}; CREATE UNIQUE INDEX u ON t (v)"
 PARTITIONED = f"""{KEYED} PARTITION BY RANGE (id);
     CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (10); CREATE TABLE high PARTITION OF t DEFAULT"""
 FILL = "INSERT INTO t (id, v) SELECT g, 'v' || g FROM generate_series(1, 20) g"
+SWAP = "ALTER TABLE t RENAME TO old; ALTER TABLE u RENAME TO t"
 VIA_ROOT = "TABLE t, marks WITH (publish_via_partition_root)"
 
 
@@ -54,6 +55,30 @@ CASES = {
         KEYLESS,
         "CREATE TABLE newer (LIKE t); INSERT INTO newer TABLE t; DROP TABLE t; ALTER TABLE newer RENAME TO t",
         f"{KEYLESS}; CREATE TABLE newer (LIKE t)",
+    ),
+    "rotated table": Case(
+        KEYED,
+        "INSERT INTO t VALUES (0, 'last'); ALTER TABLE t RENAME TO old; CREATE TABLE t (LIKE old)",
+        query="TABLE old",
+        local_query="TABLE t",
+    ),
+    "swapped on both sides": Case(
+        f"{KEYED}; CREATE TABLE u (LIKE t INCLUDING ALL)", f"{SWAP}; COMMIT; {FILL}", local_write=SWAP
+    ),
+    "narrowed filter": Case(
+        KEYED,
+        "DELETE FROM t WHERE id = 9; ALTER PUBLICATION p SET TABLE t WHERE (id > 10), marks",
+        published="TABLE t, marks",
+    ),
+    "filtered column dropped": Case(
+        f"{KEYLESS}; ALTER TABLE t ADD w int DEFAULT 1",
+        "INSERT INTO t VALUES (0, 'last'); ALTER PUBLICATION p DROP TABLE t; ALTER TABLE t DROP w",
+        published="TABLE t WHERE (w > 0), marks",
+    ),
+    "renamed schema": Case(
+        KEYED,
+        "ALTER SCHEMA public RENAME TO other; COMMIT; ALTER SCHEMA other RENAME TO public; COMMIT; DELETE FROM t",
+        published="TABLES IN SCHEMA public",
     ),
     "local column": Case(
         UNIQUE,

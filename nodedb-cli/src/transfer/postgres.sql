@@ -94,7 +94,9 @@ WHERE indisvalid AND NOT r.relispartition
     AND r.oid NOT IN (SELECT conindid FROM pg_constraint WHERE contype IN ('p', 'u', 'x'))
 ORDER BY r.oid;
 SELECT format('constraint %I of %s', conname, name),
-    format('ALTER TABLE %s ADD CONSTRAINT %I %s', name, conname, pg_get_constraintdef(c.oid)), NULL, NOT convalidated
+    format('ALTER TABLE %s ADD CONSTRAINT %I %s', name, conname, pg_get_constraintdef(c.oid)), NULL,
+    -- With these, a table's first copy would have to fit in memory.
+    NOT convalidated OR contype = 'x' OR contype = 'u' AND condeferrable
 FROM pg_constraint c JOIN relations r ON r.oid = conrelid
 WHERE relkind IN ('r', 'p') AND contype IN ('c', 'u', 'x', 'f') AND conparentid = 0 AND (conislocal OR NOT relispartition)
 ORDER BY contype = 'f', c.oid;

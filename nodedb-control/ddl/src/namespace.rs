@@ -232,6 +232,7 @@ pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -
     };
     let new = redefine(ddl, &to, keep, stop).await?;
     move_defaults(ddl, old.id, Some(new), stop).await?;
+    super::object::publication::follow_schema(ddl, old.id, new, stop).await?;
     delete(ddl, name, stop).await?;
     Ok(Outcome::Done)
 }

@@ -391,6 +391,24 @@ pub(crate) async fn reword(
     Ok(())
 }
 
+/// Lets the publications of a schema follow it to the id that it gets when it is renamed.
+pub(crate) async fn follow_schema(
+    ddl: &DdlContext,
+    from: NamespaceId,
+    to: NamespaceId,
+    stop: &mut Stop,
+) -> Result<()> {
+    for old in ddl.catalog().all_publications() {
+        let mut new = Publication::clone(old);
+        new.schemas
+            .iter_mut()
+            .filter(|id| **id == from)
+            .for_each(|id| *id = to);
+        update(ddl, old, new, stop).await?;
+    }
+    Ok(())
+}
+
 /// Takes the tables and schemas that a statement has dropped out of the publications. Fails if it has changed a table so that
 /// a publication no longer fits. `before` is the catalog at its beginning.
 pub(crate) async fn after_statement(

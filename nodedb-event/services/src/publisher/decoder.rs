@@ -120,7 +120,15 @@ impl Routes {
         }
         // A commit may write a table, and then drop it, detach it or take it out of the publication.
         let route = |source: &Source| {
-            within(&timeline.definitions, source).or_else(|| within(span.earlier.as_ref()?, source))
+            let earlier = span.earlier.as_ref().and_then(|all| {
+                let before = all.tables.get(&source.version.table.first_id());
+                Some(within(all, source)?.with_earlier_rules(before.map(|own| &own.table)))
+            });
+            match (earlier, within(&timeline.definitions, source)) {
+                (Some(earlier), Some(_)) if source.age > 0 => Some(earlier),
+                (Some(earlier), Some(later)) => Some(later.with_deletes_of(earlier)),
+                (earlier, later) => later.or(earlier),
+            }
         };
         let mut all = Vec::from_iter(span.sources.iter().filter_map(route));
         let sent = BTreeSet::from_iter(truncated.iter().map(|own| own.named().first_id()));

@@ -251,6 +251,7 @@ impl Plugin for PgOutput {
             Err(Failure::unsupported(what))
         };
         let rules = routes.into_iter().map(|(_, member, actions)| Rule {
+            earlier: None,
             actions,
             filter: member.and_then(|own| own.filter.clone()),
         });
@@ -334,6 +335,7 @@ impl Plugin for PgOutput {
 fn undefined(name: &str) -> Selection {
     let message = format!("publication \"{name}\" does not exist");
     let all = Rule {
+        earlier: None,
         actions: Actions::ALL,
         filter: None,
     };

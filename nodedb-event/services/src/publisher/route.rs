@@ -15,7 +15,7 @@ use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::replication_history::Version;
 use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege};
 use nodedb_types::row::{self, RowView};
-use nodedb_types::{Collection, CollectionId, Failure, NamespaceId, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, Failure, NamespaceId, Result, SqlState, budget};
 
 use super::timeline::{Source, Timeline};
 
@@ -35,6 +35,8 @@ pub struct Rule {
     pub actions: Actions,
     /// A condition on the rows, as SQL.
     pub filter: Option<String>,
+    /// The definition whose names `filter` uses, if the rule is from before the schema changes of a commit.
+    pub earlier: Option<Arc<Collection>>,
 }
 
 /// The way of one collection's changes to the client.
@@ -72,6 +74,34 @@ impl Route {
         }
     }
 
+    /// Marks the rules as those of `table`, which is the definition before the schema changes of a commit.
+    pub fn with_earlier_rules(mut self, table: Option<&Arc<Collection>>) -> Route {
+        let table = table.filter(|own| own.id == self.table().id).cloned();
+        (self.selection.rules.iter_mut()).for_each(|rule| rule.earlier.clone_from(&table));
+        self
+    }
+
+    /// Also sends the deletes that `earlier` selects. Otherwise a commit that narrows a filter could leave rows behind.
+    pub fn with_deletes_of(mut self, earlier: Route) -> Route {
+        if earlier.named().first_id() == self.named().first_id() {
+            let rules = earlier
+                .selection
+                .rules
+                .into_iter()
+                .filter(|own| own.actions.delete);
+            let actions = Actions {
+                insert: false,
+                update: false,
+                delete: true,
+                truncate: false,
+            };
+            self.selection
+                .rules
+                .extend(rules.map(|rule| Rule { actions, ..rule }));
+        }
+        self
+    }
+
     /// The table under whose name the changes are sent.
     pub fn named(&self) -> &Arc<Collection> {
         &self.lineage[0].table
@@ -102,17 +132,27 @@ impl Route {
             0 => Some(*at),
             _ => self.table().column(&named.columns[*at].name),
         };
-        let filtered = || {
-            let name = named.name.clone();
-            Arc::new(Collection {
-                name,
-                ..Collection::clone(self.table())
-            })
-        };
         let (mut filters, mut read) = (Vec::new(), sent.clone());
         for rule in &self.selection.rules {
-            let compile =
-                |text| nodedb_types::budget::scope(|| session.stream_filter(&filtered(), text));
+            let compile = |text| {
+                let table = Arc::new(Collection {
+                    name: named.name.clone(),
+                    ..Collection::clone(rule.earlier.as_ref().unwrap_or(self.table()))
+                });
+                match budget::scope(|| session.stream_filter(&table, text)) {
+                    // The filter is newer than the rewrite that has replaced this collection, and so than its rows.
+                    Err(failure)
+                        if self.source.age > 0
+                            && matches!(
+                                failure.code(),
+                                SqlState::UndefinedColumn | SqlState::UndefinedFunction
+                            ) =>
+                    {
+                        budget::scope(|| session.stream_filter(&table, "false"))
+                    }
+                    compiled => compiled,
+                }
+            };
             let filter = rule.filter.as_deref().map(compile).transpose()?;
             let tested = filter.iter().flat_map(|own| own.columns());
             read.extend(tested.filter_map(|at| named.column(&self.table().columns[*at].name)));

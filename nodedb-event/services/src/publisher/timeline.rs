@@ -188,20 +188,20 @@ impl Timeline {
         if let Some(earlier) = &span.earlier {
             for Source { version, .. } in &mut span.sources {
                 let id = version.table.first_id();
-                match (earlier.tables.get(&id), first_names.get(&id)) {
-                    (Some(before), _) if !Arc::ptr_eq(before, version) => {
-                        *version = spanning(before, version)
-                    }
-                    // Under the name of a table that it has replaced, its rows would be added to those of that table.
-                    (None, Some(first))
-                        if earlier
-                            .tables
-                            .values()
-                            .any(|own| own.table.name == version.table.name) =>
-                    {
-                        Arc::make_mut(&mut Arc::make_mut(version).table).name = first.clone();
-                    }
-                    _ => {}
+                let before = earlier.tables.get(&id);
+                if let Some(before) = before.filter(|own| !Arc::ptr_eq(own, version)) {
+                    *version = spanning(before, version);
+                }
+                // If a name passes from one table to another, the writes have usually come before that.
+                let first = before.map(|own| &own.table.name).or(first_names.get(&id));
+                let is_of_other = |all: &Definitions, name: &RelationName| {
+                    (all.tables.iter()).any(|(other, own)| *other != id && own.table.name == *name)
+                };
+                if let Some(first) = first.filter(|first| **first != version.table.name)
+                    && (is_of_other(earlier, &version.table.name)
+                        || is_of_other(&self.definitions, first))
+                {
+                    Arc::make_mut(&mut Arc::make_mut(version).table).name = first.clone();
                 }
             }
         }

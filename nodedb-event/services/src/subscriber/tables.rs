@@ -35,6 +35,8 @@ struct Described {
     relation: Relation,
     /// The member that takes its changes, with the position from which it does. `None` if the table is not followed.
     member: Option<(Member, PgLsn)>,
+    /// The version of the catalog in which `member` was looked up. PostgreSQL also describes tables that get no change.
+    found_in: Option<u64>,
     /// It is made again after each change of the catalog, whose version it has.
     target: Option<(u64, Target)>,
     waiting: Vec<Change>,
@@ -66,26 +68,40 @@ fn undescribed() -> Failure {
     malformed("a table was not described")
 }
 
-/// Finds the member for a table by its name on the publisher at the last refresh, or else by its name here.
+/// Finds the member that takes the changes of a table. Returns `None` if the table waits for a refresh. Fails with 55000 if
+/// there is no local table for it.
 fn member_of(attempt: &Attempt, relation: &Relation) -> Result<Option<Member>> {
     let (members, catalog) = (&attempt.definition.tables, attempt.session.catalog());
     let name = RelationName::new(&relation.schema, &*relation.name);
     let same_oid = members.iter().find(|own| own.remote_oid == relation.oid);
-    match (members.iter().find(|own| own.remote == name), same_oid) {
-        (Some(member), _) => Ok(Some(member.clone())),
-        (None, None) => Ok(None),
-        (None, Some(member)) if member.local(&catalog).is_some_and(|own| own.name == name) => {
-            Ok(Some(member.clone()))
-        }
-        (None, Some(member)) => {
-            let (old, schema) = (&member.remote, name.schema());
-            let message = format!("table \"{old}\" is now \"{schema}.{name}\" on the publisher");
-            Err(
-                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-                    .with_hint("Give the local table the same name."),
-            )
-        }
+    let local = catalog.require(&name).ok().map(|table| table.first_id());
+    // A table that was renamed only here stays the member. Otherwise the present names count.
+    let unchanged = same_oid.filter(|own| own.remote == name);
+    let same_name = members.iter().find(|own| Some(own.table) == local);
+    let without_table = || {
+        members
+            .iter()
+            .find(|own| own.remote == name && local.is_none())
+    };
+    if let Some(member) = same_name.or(unchanged).or_else(without_table) {
+        return Ok(Some(member.clone()));
     }
+    let shown = format!("{}.{name}", name.schema());
+    let (message, hint) = match (same_oid, local) {
+        (None, Some(_)) => return Ok(None),
+        (None, None) => (
+            format!("the published table \"{shown}\" does not exist here"),
+            "Create it, and run ALTER SUBSCRIPTION ... REFRESH PUBLICATION.",
+        ),
+        (Some(member), _) => (
+            format!(
+                "table \"{}\" is now \"{shown}\" on the publisher",
+                member.remote
+            ),
+            "Give the local table the same name.",
+        ),
+    };
+    Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(hint))
 }
 
 impl Tables {
@@ -141,11 +157,10 @@ impl Tables {
             return Ok(());
         }
         self.flush(attempt).await?;
-        let member = member_of(attempt, &relation)?;
-        let started = |member: Member| attempt.state.start_of(&member).map(|at| (member, at));
         let described = Described {
             _memory: self.charge(bytes + (4 + relation.columns.len()) * ITEM_BYTES)?,
-            member: member.and_then(started),
+            member: None,
+            found_in: None,
             relation,
             target: None,
             waiting: Vec::new(),
@@ -155,28 +170,15 @@ impl Tables {
     }
 
     /// Returns whether a change that commits at `lsn` is applied to a table, and counts it. The table's copy may have it already.
-    /// Fails with 55000 if there is no local table that a refresh could copy it to.
     fn admit(&mut self, attempt: &Attempt, oid: u32, lsn: PgLsn) -> Result<bool> {
-        let Described {
-            member, relation, ..
-        } = self.described.get(&oid).ok_or_else(undescribed)?;
-        if member.is_none() {
-            let (schema, name) = (&relation.schema, &*relation.name);
-            if attempt
-                .session
-                .catalog()
-                .require(&RelationName::new(schema, name))
-                .is_err()
-            {
-                let message =
-                    format!("the published table \"{schema}.{name}\" does not exist here");
-                return Err(
-                    Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
-                        "Create it, and run ALTER SUBSCRIPTION ... REFRESH PUBLICATION.",
-                    ),
-                );
-            }
+        let described = self.described.get_mut(&oid).ok_or_else(undescribed)?;
+        let version = Some(attempt.session.catalog_version());
+        if described.found_in != version && described.waiting.is_empty() {
+            let started = |member: Member| attempt.state.start_of(&member).map(|at| (member, at));
+            described.member = member_of(attempt, &described.relation)?.and_then(started);
+            described.found_in = version;
         }
+        let member = &described.member;
         let is_wanted = member.as_ref().is_some_and(|(_, start)| lsn >= *start);
         self.counts.changes += usize::from(is_wanted);
         self.counts.ignored_changes += u64::from(member.is_none());

@@ -213,7 +213,13 @@ async fn refresh(
     let mut covered = BTreeSet::new();
     for remote in published {
         // A table that was renamed only here stays a member.
-        let known = old.iter().find(|member| member.remote == remote.name);
+        let is_same = |member: &&Member| {
+            member.remote_oid == remote.oid || catalog.require(&remote.name).is_err()
+        };
+        let known = old
+            .iter()
+            .find(|member| member.remote == remote.name)
+            .filter(is_same);
         let table = match known.and_then(|member| member.local(&catalog)) {
             Some(table) => table,
             None => catalog.require(&remote.name)?,

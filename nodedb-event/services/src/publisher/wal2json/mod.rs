@@ -31,9 +31,9 @@ const BYTEA: u32 = 17;
 /// The size of the largest document for a commit. PostgreSQL has the same limit.
 const DOCUMENT_BYTES_MAX: usize = 1 << 30;
 
-/// The members of a JSON object, each with its value as JSON.
 /// A member of an object, with the flag that asks for it, its name and what computes its value.
 type Optional<'a> = (Option<Flag>, &'static str, &'a dyn Fn() -> String);
+/// The members of a JSON object, each with its value as JSON.
 type Members = Vec<(&'static str, String)>;
 
 pub struct Wal2Json {
@@ -385,6 +385,7 @@ impl Plugin for Wal2Json {
     fn select(&self, _: &Definitions, _: &Snapshot, lineage: &[Arc<Version>]) -> Option<Selection> {
         let table = &lineage[0].table;
         let rule = Rule {
+            earlier: None,
             actions: self.settings.actions,
             filter: None,
         };
