@@ -216,11 +216,14 @@ impl Target {
     fn conversions(&self, shape: &Shape) -> Vec<Conversion> {
         let conversion = |(number, at): (usize, usize)| {
             let column = &self.table.columns[self.mapping.columns[at]];
-            // The stored value has the column's scale.
+            // The stored value has the column's scale or length.
             let is_rounded = number >= shape.written.len()
                 && matches!(
-                    column.data_type,
-                    DataType::Numeric(_) | DataType::WideNumeric(..) | DataType::Rounded(..)
+                    column.data_type.element_or_self(),
+                    DataType::Text(Some(_))
+                        | DataType::Numeric(_)
+                        | DataType::WideNumeric(..)
+                        | DataType::Rounded(..)
                 );
             (self.types[at], is_rounded.then_some(column.data_type))
         };
