@@ -58,7 +58,7 @@ struct Closed {
     segment: u32,
     /// [`Retention::logged`] at that moment.
     at: u64,
-    /// The same when the last transaction with rows in it has committed. That of a bulk load can be much later.
+    /// [`Retention::logged`] at the last commit with rows in it. That of a bulk load can be much later.
     committed_at: u64,
 }
 
