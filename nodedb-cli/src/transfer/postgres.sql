@@ -94,7 +94,9 @@ WHERE indisvalid AND NOT r.relispartition
     AND r.oid NOT IN (SELECT conindid FROM pg_constraint WHERE contype IN ('p', 'u', 'x'))
 ORDER BY r.oid;
 SELECT format('constraint %I of %s', conname, name),
-    format('ALTER TABLE %s ADD CONSTRAINT %I %s', name, conname, pg_get_constraintdef(c.oid)), NULL, NOT convalidated
+    format('ALTER TABLE %s ADD CONSTRAINT %I %s', name, conname, pg_get_constraintdef(c.oid)), NULL,
+    -- With these, a table's first copy would have to fit in memory.
+    NOT convalidated OR contype = 'x' OR contype = 'u' AND condeferrable
 FROM pg_constraint c JOIN relations r ON r.oid = conrelid
 WHERE relkind IN ('r', 'p') AND contype IN ('c', 'u', 'x', 'f') AND conparentid = 0 AND (conislocal OR NOT relispartition)
 ORDER BY contype = 'f', c.oid;
@@ -132,6 +134,11 @@ SELECT name, quote_literal(name) FROM sequences ORDER BY oid;
 
 -- # published
 SELECT name, greatest(reltuples, 0)::int8 FROM relations WHERE relkind = 'r' AND relpersistence = 'p' ORDER BY oid;
+-- A partitioned table stands for its later partitions too. Without a key, those would refuse updates.
+SELECT name, 0 FROM relations r WHERE relkind = 'p' AND pg_has_role(relowner, 'USAGE')
+    AND EXISTS (SELECT FROM pg_index WHERE indrelid = r.oid AND indisprimary)
+    AND NOT EXISTS (SELECT FROM pg_partition_tree(r.oid) JOIN pg_class c ON c.oid = relid WHERE c.relpersistence <> 'p')
+ORDER BY oid;
 
 -- # obstacles
 SELECT format('wal_level is %s: run ALTER SYSTEM SET wal_level = logical, and restart the source', setting)

@@ -104,7 +104,9 @@ impl Publisher {
                     version: 0,
                 };
                 let hash = stream.certificate_hash;
-                publisher.log_in(&options, &subscription.name, hash).await?;
+                publisher
+                    .log_in(worker, &options, &subscription.name, hash)
+                    .await?;
                 Ok(publisher)
             };
             let end_ns = runtime.now_ns() + u64::from(options.timeout_seconds) * 1_000_000_000;
@@ -202,6 +204,10 @@ impl Publisher {
     /// Begins a transaction that sees exactly the commits before the returned position. Only a new slot can give such a
     /// snapshot, so it creates a temporary one.
     pub async fn begin_snapshot(&mut self, slot: &str) -> Result<PgLsn> {
+        // The owner of a table could replace it with a view, whose code would run as this role.
+        let no_views = "SELECT pg_catalog.set_config(name, 'view', false) FROM pg_catalog.pg_settings \
+            WHERE name = 'restrict_nonsystem_relation_kind'";
+        self.query(no_views).await?;
         self.query("BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ")
             .await?;
         self.create(slot, "TEMPORARY LOGICAL pgoutput USE_SNAPSHOT")

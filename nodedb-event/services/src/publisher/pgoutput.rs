@@ -65,6 +65,8 @@ impl PgOutput {
             let failure = Failure::unsupported(format!("proto_version {version}"));
             return Err(failure.with_hint("Use a version from 1 to 3."));
         }
+        publications.sort_unstable();
+        publications.dedup();
         if publications.is_empty() {
             return Err(invalid("publication_names parameter missing".to_owned()));
         }
@@ -136,7 +138,20 @@ impl PgOutput {
                 )),
             })
         };
-        route.layout().columns.iter().map(field).collect()
+        let mut memory = out.row_memory();
+        let counted = |field: Result<Field>| {
+            if let Ok(Field::Text(bytes) | Field::Binary(bytes)) = &field {
+                memory.add(bytes.len())?;
+            }
+            field
+        };
+        route
+            .layout()
+            .columns
+            .iter()
+            .map(field)
+            .map(counted)
+            .collect()
     }
 
     fn old_row(&self, route: &Route, row: &[u8], out: &Writer) -> Result<OldRow> {
@@ -236,6 +251,7 @@ impl Plugin for PgOutput {
             Err(Failure::unsupported(what))
         };
         let rules = routes.into_iter().map(|(_, member, actions)| Rule {
+            earlier: None,
             actions,
             filter: member.and_then(|own| own.filter.clone()),
         });
@@ -319,6 +335,7 @@ impl Plugin for PgOutput {
 fn undefined(name: &str) -> Selection {
     let message = format!("publication \"{name}\" does not exist");
     let all = Rule {
+        earlier: None,
         actions: Actions::ALL,
         filter: None,
     };

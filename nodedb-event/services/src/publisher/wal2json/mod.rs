@@ -31,6 +31,8 @@ const BYTEA: u32 = 17;
 /// The size of the largest document for a commit. PostgreSQL has the same limit.
 const DOCUMENT_BYTES_MAX: usize = 1 << 30;
 
+/// A member of an object, with the flag that asks for it, its name and what computes its value.
+type Optional<'a> = (Option<Flag>, &'static str, &'a dyn Fn() -> String);
 /// The members of a JSON object, each with its value as JSON.
 type Members = Vec<(&'static str, String)>;
 
@@ -81,10 +83,7 @@ impl Wal2Json {
     }
 
     /// Keeps the members whose flags are set. `None` stands for a member that is always sent.
-    fn chosen<const N: usize>(
-        &self,
-        all: [(Option<Flag>, &'static str, &dyn Fn() -> String); N],
-    ) -> Members {
+    fn chosen<const N: usize>(&self, all: [Optional<'_>; N]) -> Members {
         let chosen = all
             .into_iter()
             .filter(|own| own.0.is_none_or(|flag| self.settings.has(flag)));
@@ -104,6 +103,9 @@ impl Wal2Json {
             None => column.data_type.name(),
             Some(row) if !settings.is_by_row && !settings.has(Flag::TypeModifiers) => {
                 row.text("typname")
+            }
+            Some(row) if row.text("typname").trim_start_matches('_') == "bpchar" => {
+                column.data_type.name()
             }
             Some(_) => lookup.format_type(oid, declared.type_modifier()),
         };
@@ -173,9 +175,12 @@ impl Wal2Json {
         out: &Writer,
     ) -> Result<Cells<'c>> {
         let (view, mut cells) = (RowView::new(row)?, Vec::new());
+        let mut memory = out.row_memory();
         for (at, column) in columns {
             if only.is_none_or(|only| only.contains(at)) {
-                cells.push((column, self.json(column, value(table, &view, *at)?, out)?));
+                let json = self.json(column, value(table, &view, *at)?, out)?;
+                memory.add(json.len())?;
+                cells.push((column, json));
             }
         }
         Ok(cells)
@@ -380,6 +385,7 @@ impl Plugin for Wal2Json {
     fn select(&self, _: &Definitions, _: &Snapshot, lineage: &[Arc<Version>]) -> Option<Selection> {
         let table = &lineage[0].table;
         let rule = Rule {
+            earlier: None,
             actions: self.settings.actions,
             filter: None,
         };
