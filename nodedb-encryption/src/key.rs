@@ -1,13 +1,25 @@
 //! A key of 256 bits, its public id, and the derivation of other keys from it.
 
 use std::fmt;
-use std::num::NonZeroU32;
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use ring::{hkdf, hmac, pbkdf2};
+use argon2::{Algorithm, Argon2, Block, Params, Version};
+use ring::{hkdf, hmac};
 use zeroize::Zeroizing;
 
 pub(crate) const KEY_BYTES: usize = 32;
+
+/// The lanes of Argon2id. They are computed one after the other.
+const LANES: u32 = 4;
+
+/// What one guess of a passphrase costs, and so also one start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Cost {
+    /// How often the memory is filled.
+    pub passes: NonZeroU16,
+    pub memory_mib: NonZeroU16,
+}
 
 /// Names a key without revealing it. It is shown as 16 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,10 +80,17 @@ impl Key {
         Some(Key::new(bytes))
     }
 
-    /// Derives a key with PBKDF2-HMAC-SHA-512 (RFC 8018). The time grows with `iterations`.
-    pub fn from_passphrase(passphrase: &[u8], salt: &[u8], iterations: NonZeroU32) -> Key {
-        let (mut bytes, hash) = (Zeroizing::new([0; KEY_BYTES]), pbkdf2::PBKDF2_HMAC_SHA512);
-        pbkdf2::derive(hash, iterations, salt, passphrase, &mut bytes[..]);
+    /// Derives a key with Argon2id (RFC 9106). The passphrase must be shorter than 4 GB.
+    pub fn from_passphrase(passphrase: &[u8], salt: &[u8; 16], cost: Cost) -> Key {
+        let memory_kib = u32::from(cost.memory_mib.get()) << 10;
+        let params = Params::new(memory_kib, u32::from(cost.passes.get()), LANES, None);
+        let params = params.expect("every cost is valid");
+        // The key can be computed from these blocks, so they are erased too.
+        let mut memory = Zeroizing::new(vec![Block::new(); params.block_count()]);
+        let mut bytes = Zeroizing::new([0; KEY_BYTES]);
+        Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+            .hash_password_into_with_memory(passphrase, salt, &mut bytes[..], &mut memory[..])
+            .expect("the lengths are valid");
         Key::new(bytes)
     }
 
@@ -127,15 +146,16 @@ mod tests {
         assert_eq!(format!("{key:?}"), format!("Key({})", key.id()));
     }
 
-    /// The expected values are from Python's `hmac` and `hashlib`.
+    /// The expected values are from Python's `hmac` and `cryptography`.
     #[test]
     fn ids_and_passphrases_follow_the_format() {
         let key = Key::from_bytes(&[1; KEY_BYTES]).unwrap();
         assert_eq!(key.id().to_string(), "cabf582082db256e");
-        let derived = Key::from_passphrase(b"open sesame", &[2; 16], NonZeroU32::new(3).unwrap());
+        let [passes, memory_mib] = [3, 2].map(|number| NonZeroU16::new(number).unwrap());
+        let derived = Key::from_passphrase(b"open sesame", &[2; 16], Cost { passes, memory_mib });
         assert_eq!(
             *derived.to_hex(),
-            "04c6e7e5026db83ff7114751d7f4d34ee208b6d7e0664030e580a6f80b575db7"
+            "0b779f8ce53bb692ba1d3052a04afaf54c1833549fa51a4f4d26c9b3ddef88b8"
         );
     }
 }

@@ -14,7 +14,7 @@ mod sealed;
 mod temporary;
 
 pub use file::{FileCipher, SECTOR_BYTES};
-pub use key::{Key, KeyId, random};
+pub use key::{Cost, Key, KeyId, random};
 pub use sealed::sealed_by;
 pub use temporary::TemporaryCipher;
 pub use zeroize::Zeroizing;

@@ -11,8 +11,8 @@ import struct
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-from cryptography.hazmat.primitives.kdf.pbkdf2 import PBKDF2HMAC
 
 KEY_FILES = ["data-key", "data-key.copy"]
 SECTOR = 512
@@ -50,11 +50,12 @@ def unseal(key, sealed, context):
 
 
 def open_data_key(stored, master_key, passphrase):
-    magic, _, kind, iterations, salt, sealed, checksum = struct.unpack("<8sQII16s96sI", stored)
+    magic, _, kind, passes, memory_mib, salt, sealed, checksum = struct.unpack("<8sQIHH16s96sI", stored)
     assert magic == b"NDBKEY01" and checksum == crc32c(stored[:-4]), "the key file is damaged"
     assert kind == (passphrase is not None), "the directory has the other kind of secret"
     if passphrase is not None:
-        master_key = PBKDF2HMAC(hashes.SHA512(), 32, salt, iterations).derive(passphrase.encode())
+        argon2 = Argon2id(salt=salt, length=32, iterations=passes, lanes=4, memory_cost=memory_mib * 1024)
+        master_key = argon2.derive(passphrase.encode())
     return unseal(master_key, sealed, stored[:40])
 
 

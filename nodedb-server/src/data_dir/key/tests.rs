@@ -117,6 +117,24 @@ fn one_whole_file_repairs_the_other() {
 }
 
 #[test]
+fn the_cost_of_a_passphrase_is_stored_and_bounded() {
+    let file = DirectoryKey::create(&passphrase("open sesame")).file();
+    assert_eq!(file.bytes()[16..24], [1, 0, 0, 0, 3, 0, 64, 0]);
+    for (cost, is_valid) in [
+        ([64, 0, 0, 8], true),
+        ([0, 0, 64, 0], false),
+        ([3, 0, 0, 0], false),
+        ([65, 0, 64, 0], false),
+        ([3, 0, 1, 8], false),
+    ] {
+        let mut bytes = file.bytes()[..136].to_vec();
+        bytes[20..24].copy_from_slice(&cost);
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        assert_eq!(KeyFile::decode(bytes).is_some(), is_valid, "{cost:?}");
+    }
+}
+
+#[test]
 fn a_running_node_needs_the_old_key_beside_the_new_one() {
     let (dir, key) = (TempDir::new("key-adopt"), DirectoryKey::create(&keys(&[1])));
     key.store(&dir.0).unwrap();
