@@ -5,7 +5,7 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const { DatabaseError } = require("./lib/library.js");
 const { Live } = require("./lib/live.js");
 const { Session } = require("./lib/session.js");
-const { cValues, rowDecoder } = require("./lib/values.js");
+const { checkKeyOptions, cValues, rowDecoder } = require("./lib/values.js");
 
 /** Sessions that are kept for later transactions and streams. */
 const SPARES_MAX = 4;
@@ -208,6 +208,7 @@ class Connection extends Requests {
 
 async function connect(location, options = {}) {
   if (typeof location !== "string") throw new TypeError("the location must be a path or a URL, as a string");
+  checkKeyOptions(options);
   const pairs = Object.entries(options).filter(([, value]) => value !== undefined);
   return new Connection(await Session.open("connect", location, [...pairs.map(pair => pair.join("=")), null]));
 }

@@ -204,6 +204,10 @@ test("what was acknowledged survives a kill, and close ends what waits", async (
 test("a passphrase encrypts a directory", async () => {
   const data = path.join(scratch, "encrypted");
   const passphrase = "open = sesame";
+  for (const wrong of [undefined, null, "", Promise.resolve(passphrase), Buffer.from(passphrase)]) {
+    await assert.rejects(connect(data, { passphrase: wrong }), TypeError);
+    await assert.rejects(connect(data, { key_file: wrong }), TypeError);
+  }
   const first = await connect(data, { passphrase });
   await first.query("CREATE TABLE t AS SELECT 'secret' AS word");
   await first.close();

@@ -387,6 +387,10 @@ except nodedb.InternalError as error:
 
     def test_an_encrypted_directory(self):
         data, mark = folder() / "data", "q7Zk2Xw9Lp4Vb8Nc1Hs6"
+        for wrong in None, "", b"open sesame":
+            self.assertRaises(TypeError, nodedb.connect, data, passphrase=wrong)
+            self.assertRaises(TypeError, nodedb.connect, data, key_file=wrong)
+        self.assertFalse(data.exists())
         with nodedb.connect(data, autocommit=True, passphrase="open sesame") as db:
             db.execute(f"CREATE TABLE t AS SELECT '{mark}' AS word")
         files = [path for path in data.rglob("*") if path.is_file() and path.parent.name != "reserve"]

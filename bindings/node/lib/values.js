@@ -90,4 +90,14 @@ function rowDecoder(columns) {
   return row => Object.fromEntries(columns.map(({ name }, at) => [name, decoders[at](row[at])]));
 }
 
-module.exports = { cValues, parseJson, rowDecoder };
+const KEY_OPTIONS = ["passphrase", "passphrase_file", "key_file", "key_command"];
+
+/** An unset variable or a promise must not give a plain directory, or become a passphrase. */
+function checkKeyOptions(options) {
+  for (const [name, value] of Object.entries(options)) {
+    const isText = typeof value === "string" && value !== "";
+    if (KEY_OPTIONS.includes(name) && !isText) throw new TypeError(`${name} must be a string that is not empty`);
+  }
+}
+
+module.exports = { checkKeyOptions, cValues, parseJson, rowDecoder };

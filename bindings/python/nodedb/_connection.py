@@ -30,6 +30,15 @@ def connect(location: str | os.PathLike[str], *, autocommit: bool = False, **opt
     return Connection(location, autocommit=autocommit, **options)
 
 
+def _option(name: str, value: object) -> str:
+    """Returns an option as the library takes it. None or bytes must not become the text of a passphrase."""
+    if name in ("key_file", "passphrase_file") and isinstance(value, os.PathLike):
+        value = os.fspath(value)
+    if name in ("key_file", "passphrase_file", "key_command", "passphrase") and not (isinstance(value, str) and value):
+        raise TypeError(f"{name} must be a string that is not empty")
+    return f"{name}={value}"
+
+
 class Connection:
     """One session. Threads may share it, and then share its transaction."""
 
@@ -37,7 +46,7 @@ class Connection:
         self._handle = c_void_p()
         if re.match(r"\s*(host|hostaddr|port|dbname|user|password)\s*=", os.fspath(location)):
             raise ProgrammingError("the location must be a path or a URL, not a connection string of PostgreSQL")
-        pairs = c_strings(f"{name}={value}" for name, value in options.items())
+        pairs = c_strings(_option(name, value) for name, value in options.items())
         call(library().ndb_connect, c_string(os.fspath(location)), pairs, byref(self._handle))
         self._finalizer = weakref.finalize(self, library().ndb_close, self._handle, None)
         self._process = os.getpid()
