@@ -413,7 +413,7 @@ fn connect_listeners(node: &Arc<nodedb_transaction::node::Node>, setup: &Setup) 
     }
 }
 
-/// Gives a node its access to files and tablespaces. A fork reaches no bucket, and changes no tablespace (F3).
+/// Gives a node its access to files and tablespaces. A fork reaches no bucket, and writes no such file (F3).
 fn connect_files(node: &nodedb_transaction::node::Node, is_fork: bool) {
     let buckets: OpenBucket = if is_fork {
         isolation::no_bucket
@@ -423,8 +423,10 @@ fn connect_files(node: &nodedb_transaction::node::Node, is_fork: bool) {
     let mut lake_files = LakeFiles::new(buckets);
     lake_files.writes_wrong_bounds = crate::planted::writes_wrong_bounds();
     lake_files.refusal = is_fork.then(|| fork::refusal("write to a tablespace"));
+    let mut files = FileTables::new(buckets);
+    files.refusal = is_fork.then(|| fork::refusal("write a file"));
     // The node was just made, so nothing is set yet.
-    let _ = node.files.set(Arc::new(FileTables::new(buckets)));
+    let _ = node.files.set(Arc::new(files));
     let _ = node.file_sets.set(Arc::new(lake_files));
 }
 

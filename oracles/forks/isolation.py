@@ -8,6 +8,7 @@ import signal
 import threading
 import time
 import urllib.parse
+from pathlib import Path
 
 import psycopg
 
@@ -148,6 +149,7 @@ def tablespaces(trial):
         fork = trial.connect(create(source, "reckless").url)
         assert in_bucket or total(fork, "dropped") == TOTAL
         fork.execute("DROP TABLE dropped")
+        export = Path(trial.write("export.parquet", "of the source"))
         attempts = [
             "RESUME JOBS",
             "TRUNCATE emptied",
@@ -155,10 +157,13 @@ def tablespaces(trial):
             "ALTER TABLE moved SET TABLESPACE lake",
             f"COPY moved TO '{lake.url}/lake/export.parquet'",
             f"BACKUP TO '{lake.url}/lake/backup'",
+            f"COPY moved TO '{export}'",
+            f"BACKUP TO '{export.with_name('backup')}'",
             "VACUUM FULL",
         ]
         results = {statement: outcome(fork, statement) for statement in attempts}
         assert not any(str(own).startswith(("XX", "08")) for own in results.values()), results
+        assert export.read_text() == "of the source" and not export.with_name("backup").exists(), results
         time.sleep(SWEEPS_S)
         source.execute("DROP FORK reckless")
         writes = [request for request in lake.proxy.requests if request[0] not in ("GET", "HEAD")]

@@ -270,9 +270,12 @@ async fn a_fork_calls_no_other_system() {
         "SELECT * FROM 's3://bucket/file.parquet'",
         "BACKUP TO 's3://bucket/backup'",
         "ALTER TABLE t SET TABLESPACE lake",
+        &format!("COPY t TO '{}/export.parquet'", lake.display()),
+        &format!("BACKUP TO '{}/backup'", lake.display()),
     ] {
         assert_eq!(refusal(&copy, sql).await, "42501", "{sql}");
     }
+    assert!(!lake.join("export.parquet").exists() && !lake.join("backup").exists());
     let began = Instant::now();
     while value(
         &copy,

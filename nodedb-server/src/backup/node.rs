@@ -418,8 +418,8 @@ pub(super) fn report(writer: &mut BackupWriter) -> BackupReport {
 impl Backups for NodeBackups {
     fn make(&self, target: &str, cancelled: Arc<AtomicBool>) -> Result<BackupReport> {
         let (location, keys) = (Location::parse(target)?, self.keys.clone());
-        if matches!(location, Location::Bucket(_)) && fork::is_fork(&self.source.data_dir) {
-            return Err(fork::refusal("use a bucket"));
+        if fork::is_fork(&self.source.data_dir) {
+            return Err(fork::refusal("write a backup"));
         }
         if let Some(archive) = self.archive.get()
             && self.config.archive.as_ref() == Some(&location)

@@ -34,11 +34,16 @@ const FOOTER_BYTES_MAX: usize = 16 << 20;
 /// Gives SQL statements access to files on the server's machine and in buckets, as in `SELECT … FROM 'file.parquet'`.
 pub struct FileTables {
     buckets: OpenBucket,
+    /// If it is set, no file is written, and each attempt fails with it.
+    pub refusal: Option<Failure>,
 }
 
 impl FileTables {
     pub fn new(buckets: OpenBucket) -> FileTables {
-        FileTables { buckets }
+        FileTables {
+            buckets,
+            refusal: None,
+        }
     }
 
     fn open(&self, path: &str, nanos: Nanoseconds) -> Result<Arc<dyn VirtualTable>> {
@@ -74,6 +79,7 @@ impl Files for FileTables {
     }
 
     fn create(&self, path: &str, columns: &[ResultColumn]) -> Result<Box<dyn FileWriter>> {
+        self.refusal.clone().map_or(Ok(()), Err)?;
         match (by_ending(Path::new(path)), Location::parse(path)?) {
             ((Some(FileFormat::Parquet), false), location) => Ok(Box::new(
                 parquet::Writer::create(location, self.buckets, columns)?,
