@@ -138,7 +138,8 @@ pub fn run(arguments: Key) -> Result<()> {
     }
     writeln!(
         std::io::stderr(),
-        "Earlier backups still need the key that they were made with."
+        "Earlier backups still need the key that they were made with. So does an archive, in order to continue.\n\
+         Forks in a --fork-dir keep the old key until the server's next start."
     )?;
     Ok(())
 }

@@ -139,7 +139,9 @@ impl Host for Process {
                     .saturating_mul(own.f_frsize)
             }),
             disk_free_bytes: disk.map(|own| own.f_bavail.saturating_mul(own.f_frsize)),
-            has_failed_reload: state.has_failed_reload || keys.is_some_and(KeyReloader::has_failed),
+            has_failed_reload: state.has_failed_reload
+                || keys.is_some_and(KeyReloader::has_failed)
+                || self.forks.has_outdated_key(),
             master_key: keys
                 .map(KeyReloader::file)
                 .map(|file| (file.master.to_string(), file.sealed_s)),

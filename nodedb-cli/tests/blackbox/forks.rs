@@ -318,6 +318,40 @@ async fn a_kill_leaves_a_whole_fork_or_none() {
     }
 }
 
+#[tokio::test]
+async fn a_rotation_reaches_a_running_fork_after_a_failure() {
+    let folder = Folder::new("fork-rotation");
+    let [data, key] = ["data", "key"].map(|name| folder.path().join(name));
+    std::fs::write(&key, "ab".repeat(32)).expect("a key");
+    let server = start(
+        &data,
+        &port_range(),
+        &["--key-file", key.to_str().expect("UTF-8")],
+    );
+    let client = server.connect().await;
+    rows(&client, "CREATE FORK f").await;
+    let obstacle = data.join("forks/f/data-key.new");
+    std::fs::create_dir(&obstacle).expect("a folder");
+    let lines = format!("{}\n{}", "cd".repeat(32), "ab".repeat(32));
+    std::fs::write(&key, lines).expect("two keys");
+    rows(&client, "SELECT pg_reload_conf()").await;
+    let until_shown = async |line: &str| {
+        let began = Instant::now();
+        loop {
+            let metrics = crate::http::request(&server, "GET /metrics", "", b"").await;
+            if metrics.body.lines().any(|own| own == line) {
+                break;
+            }
+            assert!(began.elapsed() < HANG_MAX, "no metric is {line}");
+        }
+    };
+    until_shown("ndb_reload_failed 1").await;
+    std::fs::remove_dir(&obstacle).expect("it is empty");
+    until_shown("ndb_reload_failed 0").await;
+    let stored = |dir: &str| std::fs::read(data.join(dir).join("data-key.copy")).expect("a file");
+    assert_eq!(stored("forks/f"), stored("."));
+}
+
 #[test]
 fn an_embedded_node_makes_only_the_directory() {
     let folder = Folder::new("fork-embedded");

@@ -7,6 +7,8 @@ use std::path::Path;
 use nodedb_types::{Failure, SqlState};
 
 pub(crate) const NAME: &str = "fork";
+/// The folder of a data directory that has its forks, unless `fork_dir` names another.
+pub(crate) const FOLDER: &str = "forks";
 
 pub(crate) fn is_fork(data_dir: &Path) -> bool {
     data_dir.join(NAME).exists()

@@ -158,7 +158,8 @@ impl Child {
         handover: &Handover,
         key: Option<&DirectoryKey>,
     ) -> io::Result<Child> {
-        let (mut command, key) = (command(config, dir, port), key.map(DirectoryKey::for_child));
+        let key = key.map(|key| key.for_child(dir)).transpose();
+        let (mut command, key) = (command(config, dir, port), key.map_err(io::Error::other)?);
         if let Some((option, _)) = key {
             command.args([option, "/dev/stdin"]);
         }

@@ -15,7 +15,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::ffi;
 use crate::config::Config;
-use crate::data_dir::fork::is_fork;
+use crate::data_dir::fork::{FOLDER, is_fork};
 use crate::data_dir::{self, io, sync_parent};
 use crate::{planted, reserve};
 
@@ -45,7 +45,7 @@ fn rename(from: &Path, to: &Path) -> Result<()> {
 
 impl Folder {
     pub fn new(config: &Config) -> Folder {
-        let path = (config.forks.dir.clone()).unwrap_or_else(|| config.data_dir.join("forks"));
+        let path = (config.forks.dir.clone()).unwrap_or_else(|| config.data_dir.join(FOLDER));
         Folder {
             // The host of an embedded node may change its working directory.
             path: std::path::absolute(&path).unwrap_or(path),

@@ -36,12 +36,14 @@ use self::work::{Reservation, Reserved};
 use crate::backup::NodeBackups;
 use crate::config::Config;
 use crate::data_dir::DataDir;
-use crate::data_dir::key::DirectoryKey;
+use crate::data_dir::key::{DirectoryKey, is_key_of};
 use crate::sockets::split_port;
 use crate::time::MachineTime;
 
-/// The forks of an embedded node, which no ports bound (B1).
+/// An embedded node has no port range to limit its forks (B1).
 const EMBEDDED_FORKS_MAX: usize = 100;
+
+const FOREIGN: &str = "it is damaged, or has another source or another data key";
 
 /// The forks of the node in this process.
 pub(crate) struct NodeForks {
@@ -80,7 +82,7 @@ struct Source {
 #[derive(Default)]
 struct Entry {
     record: Record,
-    /// Whether the record is unreadable or of another source. Such a fork can only be dropped, by a superuser.
+    /// Whether the record is unreadable, or the fork has another source or data key. Such a fork can only be dropped, by a superuser.
     is_foreign: bool,
     reserved: Option<Reserved>,
     process: Process,
@@ -152,8 +154,11 @@ impl NodeForks {
         let lock = is_outside.then(|| self.folder.lock(&data_dir.path));
         let lock = lock.transpose()?;
         for name in self.folder.recover()? {
-            let record = Record::read(&self.folder.of(&name));
-            let record = record.filter(|own| own.source == data_dir.manifest.database);
+            let dir = self.folder.of(&name);
+            // The nodes of a cluster have one database id, but each has its own data key.
+            let record = Record::read(&dir)
+                .filter(|own| own.source == data_dir.manifest.database)
+                .filter(|_| is_key_of(&dir, data_dir.key.as_ref()));
             let entry = Entry {
                 is_foreign: record.is_none(),
                 record: record.unwrap_or_else(|| Record {
@@ -176,6 +181,11 @@ impl NodeForks {
         (state.forks.values_mut()).for_each(|entry| entry.process.reload());
     }
 
+    /// Whether the directory of a fork could not be given the present master key.
+    pub fn has_outdated_key(&self) -> bool {
+        (self.lock().forks.values()).any(|entry| entry.process.has_outdated_key)
+    }
+
     fn describe(&self, state: &State, name: &str, entry: &Entry) -> Fork {
         let (record, host) = (&entry.record, &state.host);
         let is_local = state.config.listen.is_loopback();
@@ -185,7 +195,7 @@ impl NodeForks {
             (format!("{host}:{port}"), http_url)
         };
         let error = if entry.is_foreign {
-            Some("its file \"fork\" is damaged, or is that of another database".to_owned())
+            Some(FOREIGN.to_owned())
         } else if record.port.is_some() && !state.is_embedded && state.port_of(entry).is_none() {
             Some("its ports are not among those of fork_ports".to_owned())
         } else {
@@ -261,7 +271,7 @@ impl State {
     /// Fails unless a request may change a fork that exists.
     fn check_change(&self, Request { name, by, change }: &Request) -> Result<()> {
         let is_drop = matches!(change, Change::Drop);
-        // The second drop has nothing to add.
+        // A fork that is being dropped counts as missing.
         let is_dropping = |entry: &&Entry| {
             (entry.reserved.as_ref()).is_some_and(|own| matches!(own.change, Change::Drop))
         };
@@ -279,11 +289,11 @@ impl State {
             return Err(Failure::new(SqlState::ObjectInUse, message));
         }
         if entry.is_foreign && !is_drop {
-            let message = format!("fork \"{name}\" can only be dropped");
-            return Err(
-                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-                    .with_detail("Its file \"fork\" is damaged, or is that of another database."),
-            );
+            let message = format!("fork \"{name}\" can only be dropped: {FOREIGN}");
+            return Err(Failure::new(
+                SqlState::ObjectNotInPrerequisiteState,
+                message,
+            ));
         }
         Ok(())
     }

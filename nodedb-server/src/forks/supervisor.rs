@@ -46,6 +46,8 @@ pub(super) struct Process {
     retry: Option<(Instant, Duration)>,
     /// The sealed data key that the fork's directory is known to have.
     stored_key: Vec<u8>,
+    /// Whether the last attempt to store it has failed.
+    pub has_outdated_key: bool,
     /// When the expired fork was last tried to be dropped.
     expired: Option<Instant>,
 }
@@ -165,9 +167,9 @@ impl NodeForks {
 
     fn run_rounds(self: &Arc<Self>) {
         while !matches!(self.lock().supervisor, Supervisor::Stopped) {
+            self.store_keys();
             match self.folder.check_space() {
                 Ok(()) => {
-                    self.store_keys();
                     self.drop_expired();
                     self.start_due();
                 }
@@ -205,17 +207,27 @@ impl NodeForks {
             return;
         };
         let (sealed, mut outdated) = (key.file().bytes().to_vec(), Vec::new());
-        for (name, entry) in &mut self.lock().forks {
+        for (name, entry) in &self.lock().forks {
             // A process writes these files too while it starts.
             let is_busy = entry.reserved.is_some() || entry.process.state() == "starting";
             if !is_busy && !entry.is_foreign && entry.process.stored_key != sealed {
-                entry.process.stored_key.clone_from(&sealed);
                 outdated.push(name.clone());
             }
         }
         for fork in outdated {
-            if let Err(failure) = key.store(&self.folder.of(&fork)) {
-                tracing::warn!(fork, "a fork keeps an earlier master key: {failure}");
+            let stored = key.store(&self.folder.of(&fork));
+            let mut state = self.lock();
+            let Some(entry) = state.forks.get_mut(&fork) else {
+                continue;
+            };
+            let has_warned =
+                std::mem::replace(&mut entry.process.has_outdated_key, stored.is_err());
+            match stored {
+                Ok(()) => entry.process.stored_key.clone_from(&sealed),
+                Err(_) if has_warned => {}
+                Err(failure) => {
+                    tracing::warn!(fork, "a fork keeps an earlier master key: {failure}")
+                }
             }
         }
     }

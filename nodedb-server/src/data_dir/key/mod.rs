@@ -62,7 +62,7 @@ pub(crate) fn manifest_id(key: Option<&Key>) -> Option<String> {
     key.map(|key| key.id().to_string())
 }
 
-/// Reads the whole ones of the two files, each content once. It needs no key and no lock. A plain directory has none.
+/// Reads the undamaged key files, without duplicates. It needs no key and no lock. A plain directory has none.
 pub fn stored_files(dir: &Path) -> Result<Vec<KeyFile>> {
     let (mut files, mut unreadable) = (Vec::new(), None);
     for path in NAMES.map(|name| dir.join(name)) {
@@ -117,8 +117,13 @@ pub(crate) fn require(dir: &Path, manifest: &Manifest, key: Option<&DirectoryKey
     ))
 }
 
-/// Seals the data key of a stopped directory with `new`, and returns the new file. Fails as [`DirectoryKey::unlock`] does, and
-/// with 55006 if a server has the directory open.
+/// Whether `dir` has a readable manifest, and is encrypted with `key`, or is plain and there is none.
+pub(crate) fn is_key_of(dir: &Path, key: Option<&DirectoryKey>) -> bool {
+    matches!(stored_manifest(dir), Ok(Some(manifest)) if require(dir, &manifest, key).is_ok())
+}
+
+/// Seals the data key of a stopped directory and of the forks inside it with `new`, and returns the new file. Fails as
+/// [`DirectoryKey::unlock`] does, and with 55006 if a server has the directory open.
 pub fn rotate(dir: &Path, old: Option<&Secret>, new: Secret) -> Result<KeyFile> {
     let key = DirectoryKey::unlock(dir, old)?.ok_or_else(|| not_encrypted(dir, ""))?;
     let _lock = take_lock(dir).map_err(|failure| match failure.code() {
@@ -128,7 +133,25 @@ pub fn rotate(dir: &Path, old: Option<&Secret>, new: Secret) -> Result<KeyFile> 
         _ => failure,
     })?;
     key.seal(dir, new)?;
+    store_in_forks(&key, &dir.join(super::fork::FOLDER)).map_err(|failure| {
+        failure.with_hint("The directory has the new key, but a fork has the old one. Rotate again, from the new key.")
+    })?;
     Ok(key.file())
+}
+
+/// A fork has the data key of its source. With a fork's file, the old master key would go on opening the source.
+fn store_in_forks(key: &DirectoryKey, folder: &Path) -> Result<()> {
+    let entries = match fs::read_dir(folder) {
+        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(|e| io("cannot read", folder, &e))?,
+    };
+    for entry in entries {
+        let fork = entry.map_err(|e| io("cannot read", folder, &e))?.path();
+        if is_key_of(&fork, Some(key)) {
+            key.store(&fork)?;
+        }
+    }
+    Ok(())
 }
 
 fn not_encrypted(dir: &Path, but: &str) -> Failure {
@@ -241,24 +264,33 @@ impl DirectoryKey {
         self.sealing().file.clone()
     }
 
-    /// Durably writes the sealed data key and its copy into a directory, unless they are there already.
+    /// Durably writes the sealed data key and its copy into a directory, unless they are there already. Fails with 55000 if its
+    /// manifest names another data key or none, because that key would be lost.
     pub fn store(&self, dir: &Path) -> Result<()> {
-        write_files(dir, &self.sealing().file)
+        self.store_as(dir, &self.sealing())
     }
 
-    /// Returns an option of `ndb serve` and the contents of the file that it names. With them another process opens a
-    /// directory to which [`DirectoryKey::store`] has written. The file should be a pipe (K3), which may stay open.
-    pub fn for_child(&self) -> (&'static str, Zeroizing<Vec<u8>>) {
+    fn store_as(&self, dir: &Path, sealing: &Sealing) -> Result<()> {
+        if let Ok(Some(manifest)) = stored_manifest(dir) {
+            require(dir, &manifest, Some(self))?;
+        }
+        write_files(dir, &sealing.file)
+    }
+
+    /// Stores the key in `dir`, and returns an option of `ndb serve` and the contents of the file that it names. With them
+    /// another process opens `dir`, also if a rotation comes in between. The file should be a pipe (K3), which may stay open.
+    pub fn for_child(&self, dir: &Path) -> Result<(&'static str, Zeroizing<Vec<u8>>)> {
         let sealing = self.sealing();
+        self.store_as(dir, &sealing)?;
         let lines = |line: &[u8]| Zeroizing::new([line, &b"\n\n"[..]].concat());
-        match &sealing.secret {
+        Ok(match &sealing.secret {
             Secret::Passphrase(text) => ("--passphrase-file", lines(text)),
             Secret::Keys(keys) => {
                 let key = keys.iter().find(|key| key.id() == sealing.file.master);
                 let digits = key.expect("the secret opens the file").to_hex();
                 ("--key-file", lines(digits.as_bytes()))
             }
-        }
+        })
     }
 
     /// Makes the files of a directory that was just locked agree with the secret that has unlocked it. A failure is only
@@ -275,9 +307,9 @@ impl DirectoryKey {
         }
     }
 
-    /// Goes on with the master keys that the source has now, and rotates if the first one is new.
+    /// Switches to the reloaded master keys, and rotates if the first one is new.
     ///
-    /// Fails with 28P01 if they lack the present one. The source may then be the wrong one, whose key nobody keeps.
+    /// Fails with 28P01 if they lack the present one. The key source may then be the wrong one, whose key nobody keeps.
     fn adopt(&self, dir: &Path, secret: Secret) -> Result<()> {
         let (file, keys) = (self.file(), secret.keys());
         match keys.iter().position(|key| key.id() == file.master) {
@@ -296,7 +328,7 @@ impl DirectoryKey {
         Ok(())
     }
 
-    /// The metric names the new master key only when both files are durable. The operator may then discard the old one.
+    /// The metric names the new master key only when both files are durable. Only backups need the old one then.
     fn switch(&self, dir: &Path, secret: Secret, file: KeyFile) -> Result<()> {
         let mut sealing = self.sealing();
         write_files(dir, &file)?;

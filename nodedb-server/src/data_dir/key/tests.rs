@@ -135,6 +135,35 @@ fn the_cost_of_a_passphrase_is_stored_and_bounded() {
 }
 
 #[test]
+fn a_rotation_reaches_the_forks_and_no_other_directory() {
+    let (dir, old, new) = (TempDir::new("key-forks"), keys(&[1]), keys(&[2]));
+    start(&dir, Some(&old)).unwrap();
+    let [own, other, plain] = ["own", "other", "plain"].map(|name| dir.0.join("forks").join(name));
+    fs::create_dir_all(&own).unwrap();
+    for name in ["manifest", NAMES[0], NAMES[1]] {
+        fs::copy(dir.0.join(name), own.join(name)).unwrap();
+    }
+    DataDir::open(&other, Some(&old), None, 1, [1, 2]).unwrap();
+    DataDir::open(&plain, None, None, 1, [1, 2]).unwrap();
+    let file = rotate(&dir.0, Some(&old), new.clone()).unwrap();
+    assert_eq!(stored_files(&own).unwrap(), [file]);
+
+    let key = DirectoryKey::unlock(&dir.0, Some(&new)).unwrap().unwrap();
+    for foreign in [&other, &plain] {
+        assert!(!is_key_of(foreign, Some(&key)));
+        assert!(key.store(foreign).is_err() && key.for_child(foreign).is_err());
+    }
+    DirectoryKey::unlock(&other, Some(&old)).unwrap();
+    assert!(stored_files(&plain).unwrap().is_empty());
+
+    // A reload between the copy of a fork and the start of its process.
+    key.adopt(&dir.0, keys(&[3, 2])).unwrap();
+    let (_, text) = key.for_child(&own).unwrap();
+    assert!(text.starts_with("03".repeat(32).as_bytes()));
+    DirectoryKey::unlock(&own, Some(&keys(&[3]))).unwrap();
+}
+
+#[test]
 fn a_running_node_needs_the_old_key_beside_the_new_one() {
     let (dir, key) = (TempDir::new("key-adopt"), DirectoryKey::create(&keys(&[1])));
     key.store(&dir.0).unwrap();
