@@ -352,6 +352,40 @@ async fn a_rotation_reaches_a_running_fork_after_a_failure() {
     assert_eq!(stored("forks/f"), stored("."));
 }
 
+#[tokio::test]
+async fn a_fork_of_a_schedule_leaves_no_low_priority() {
+    let folder = Folder::new("fork-schedule");
+    let server = start(folder.path(), &port_range(), &[]);
+    let client = server.connect().await;
+    rows(
+        &client,
+        "CREATE SCHEDULE s EVERY '1 second' AS CREATE FORK f",
+    )
+    .await;
+    until(&server, STATE, "running").await;
+    rows(&client, "DROP SCHEDULE s").await;
+    // The fields of `stat` after the name begin with the third. The 4th is the parent, and the 41st the policy.
+    let field = |path: &Path, number: usize| {
+        let stat = std::fs::read_to_string(path.join("stat")).ok()?;
+        let (name, fields) = stat.rsplit_once(") ")?;
+        Some((
+            name.to_owned(),
+            fields.split(' ').nth(number - 3)?.to_owned(),
+        ))
+    };
+    let pid = value(&client, "SELECT pid FROM ndb_forks").await;
+    let (_, parent) = field(&Path::new("/proc").join(pid), 4).expect("a parent");
+    let parent = Path::new("/proc").join(parent);
+    let (_, ordinary) = field(&parent, 41).expect("a policy");
+    let (tasks, mut policies) = (parent.join("task"), Vec::new());
+    for task in entries(&tasks) {
+        let found = field(&tasks.join(task), 41).filter(|(name, _)| name.ends_with("ndb-forks"));
+        policies.extend(found.map(|(_, policy)| policy));
+    }
+    policies.dedup();
+    assert_eq!(policies, [ordinary]);
+}
+
 #[test]
 fn an_embedded_node_makes_only_the_directory() {
     let folder = Folder::new("fork-embedded");

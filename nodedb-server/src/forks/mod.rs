@@ -5,7 +5,8 @@
 //!
 //! * **Workers** list the forks, and reserve one for a statement. So nothing waits for a disk or a process under its lock.
 //! * One thread for each reservation copies, resets or drops that fork (`work`).
-//! * The **supervisor** starts processes, stops them while the disk is low, and drops expired forks (`supervisor`).
+//! * The **supervisor** starts those threads and the processes, stops the processes while the disk is low, and drops expired
+//!   forks (`supervisor`).
 
 mod child;
 mod ffi;
@@ -31,7 +32,7 @@ pub use child::Handover;
 
 use self::folder::Folder;
 use self::record::Record;
-use self::supervisor::{Process, Supervisor};
+use self::supervisor::{Job, Process, Supervisor};
 use self::work::{Reservation, Reserved};
 use crate::backup::NodeBackups;
 use crate::config::Config;
@@ -67,6 +68,8 @@ struct State {
     /// The port that was given out last.
     last_port: u16,
     supervisor: Supervisor,
+    /// The work for which the supervisor has not started a thread yet. Each has a reservation, which bounds them.
+    queued: Vec<Job>,
 }
 
 /// The newest planes of the node. They may have been closed.
@@ -118,6 +121,7 @@ impl NodeForks {
                 folder_lock: Ok(None),
                 last_port: 0,
                 supervisor: Supervisor::default(),
+                queued: Vec::new(),
             }),
         })
     }

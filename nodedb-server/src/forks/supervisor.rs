@@ -1,10 +1,10 @@
 //! The thread that keeps the processes of forks running, stops them while the disk is low, and drops expired forks.
 //!
-//! It starts with the first fork, and looks at all of them in rounds. It leaves a reserved fork to the thread of its
-//! reservation, unless the disk is low.
+//! It looks at all forks in rounds, and sleeps while there is none. It leaves a reserved fork to the thread of its
+//! reservation, unless the disk is low. It starts that thread itself, so none begins while it is busy with a fork.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,9 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// The pause between two looks at a process that starts or stops.
 pub(super) const PROCESS_POLL: Duration = Duration::from_millis(5);
+
+/// The work of a statement. It has a reservation, so it must not be dropped under the lock of the forks.
+pub(super) type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 pub(super) enum Supervisor {
@@ -110,11 +113,11 @@ impl Process {
 }
 
 impl NodeForks {
-    /// Starts the forks that the folder has. Call it once the node serves.
+    /// Starts the forks that the folder has. Call it once the node serves, on a thread with an ordinary priority.
     pub fn start(self: &Arc<Self>, is_embedded: bool) {
         let mut state = self.lock();
         state.is_embedded = is_embedded;
-        if !state.forks.is_empty()
+        if (is_embedded || state.config.forks.ports.is_some() || !state.forks.is_empty())
             && let Err(failure) = self.supervise(&mut state)
         {
             tracing::error!("the forks are not started: {failure}");
@@ -131,6 +134,27 @@ impl NodeForks {
             }
             Supervisor::Running(_) => Ok(()),
             Supervisor::Stopped => Err(shutdown::stopping()),
+        }
+    }
+
+    /// Lets the supervisor start a thread for `job`. Fails with 57P01 once the forks have been stopped.
+    pub(super) fn hand_to_supervisor(&self, job: Job) -> Result<()> {
+        let mut state = self.lock();
+        let Supervisor::Running(supervisor) = &state.supervisor else {
+            drop(state);
+            return Err(shutdown::stopping());
+        };
+        supervisor.thread().unpark();
+        state.queued.push(job);
+        Ok(())
+    }
+
+    fn start_queued(&self) {
+        let queued = std::mem::take(&mut self.lock().queued);
+        for job in queued {
+            if let Err(failure) = spawn(job) {
+                tracing::warn!("a statement on a fork fails: {failure}");
+            }
         }
     }
 
@@ -167,6 +191,7 @@ impl NodeForks {
 
     fn run_rounds(self: &Arc<Self>) {
         while !matches!(self.lock().supervisor, Supervisor::Stopped) {
+            self.start_queued();
             self.store_keys();
             match self.folder.check_space() {
                 Ok(()) => {
@@ -178,8 +203,14 @@ impl NodeForks {
                     self.drop_expired();
                 }
             }
-            std::thread::park_timeout(ROUND_PAUSE);
+            if self.lock().forks.is_empty() {
+                std::thread::park();
+            } else {
+                std::thread::park_timeout(ROUND_PAUSE);
+            }
         }
+        // They are cancelled, and only answer their statements.
+        self.start_queued();
     }
 
     /// Kills all processes and cancels all copies, so that the source keeps the rest of the disk.
@@ -264,13 +295,18 @@ impl NodeForks {
                 due.push(name.clone());
             }
         }
-        // One in each round keeps the lock short.
-        let _ = due.iter().find(|name| self.launch(&mut state, name));
+        // One in each round keeps the round short.
+        if let Some(name) = due
+            .iter()
+            .find(|name| state.port_of(&state.forks[*name]).is_some())
+        {
+            self.launch(state, name);
+        }
     }
 
     /// Starts the process of a fork that has none. Returns false if this server does not serve the fork. A failure is noted
-    /// in the fork's [`Process`].
-    pub(super) fn launch(&self, state: &mut State, name: &str) -> bool {
+    /// in the fork's [`Process`]. It releases the lock meanwhile, so the caller must be the supervisor or have the reservation.
+    pub(super) fn launch(&self, state: MutexGuard<'_, State>, name: &str) -> bool {
         let entry = &state.forks[name];
         let (Some(port), Some(source)) = (state.port_of(entry), &state.source) else {
             return false;
@@ -288,9 +324,18 @@ impl NodeForks {
             requires_passwords: entry.record.requires_passwords || state.config.requires_passwords,
             password,
         };
-        let (dir, key) = (self.folder.of(name), source.key.as_ref());
-        let child = Child::start(&state.config, name, &dir, port, &handover, key);
-        let process = &mut state.forks.get_mut(name).expect("it was found").process;
+        let (config, key) = (state.config.clone(), source.key.clone());
+        drop(state);
+        let dir = self.folder.of(name);
+        let child = Child::start(&config, name, &dir, port, &handover, key.as_ref());
+        let mut state = self.lock();
+        let is_stopped = matches!(state.supervisor, Supervisor::Stopped);
+        let Some(entry) = state.forks.get_mut(name).filter(|_| !is_stopped) else {
+            // The child is killed without the lock.
+            drop(state);
+            return true;
+        };
+        let process = &mut entry.process;
         debug_assert!(process.child.is_none(), "a fork has one process");
         process.stored_key.clear();
         match child {

@@ -1,7 +1,8 @@
 //! The work of a statement on one fork, on a thread of its own.
 //!
 //! A fork is reserved first, so at most one thread changes its directory, and the forks bound the threads (B1). The thread
-//! has an ordinary priority: while it clones, it holds a lock of the file system that the source's cores need (F4).
+//! needs an ordinary priority: while it clones, it holds a lock of the file system that the source's cores need (F4). A
+//! thread inherits its priority, and a schedule runs with a low one. So the supervisor starts it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -109,8 +110,10 @@ impl Reservation {
             let _waiting = Waiting(self.cancelled.clone());
             let (sender, result) = oneshot::channel();
             // The reservation ends before the answer, so the client's next statement gets the fork. The client may be gone.
-            spawn(move || drop(sender.send(self.run())))?;
-            let lost = |_| Failure::internal("the thread of a fork ended unexpectedly");
+            let forks = self.forks.clone();
+            forks.hand_to_supervisor(Box::new(move || drop(sender.send(self.run()))))?;
+            let message = "the thread of a fork could not start, or ended unexpectedly";
+            let lost = |_| Failure::new(SqlState::InsufficientResources, message);
             result.await.map_err(lost)?
         })
     }
@@ -243,7 +246,7 @@ impl Reservation {
 
     /// Starts the fork's process, if it gets one, and waits until that accepts clients.
     fn serve(&self) -> Result<()> {
-        let is_served = self.forks.launch(&mut self.forks.lock(), &self.name);
+        let is_served = self.forks.launch(self.forks.lock(), &self.name);
         while is_served && !self.with_entry(|entry| entry.process.poll(&self.name))? {
             check_wanted(&self.cancelled)?;
             // reason: neither the readiness nor the end of a process wakes this thread.
