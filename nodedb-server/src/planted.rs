@@ -4,6 +4,7 @@
 
 use nodedb_cluster::link;
 use nodedb_data::core;
+use nodedb_types::{Failure, Result, SqlState};
 
 fn is_planted(name: &str) -> bool {
     cfg!(debug_assertions) && std::env::var("NODEDB_TEST_FAULT").is_ok_and(|fault| fault == name)
@@ -14,6 +15,17 @@ pub fn exit_at(point: &str) {
     if is_planted(point) {
         std::process::exit(137);
     }
+}
+
+/// Fails with 58030 if the test fault `point` is active.
+pub(crate) fn fail_at(point: &str) -> Result<()> {
+    if is_planted(point) {
+        return Err(Failure::new(
+            SqlState::IoError,
+            format!("the fault {point} was planted"),
+        ));
+    }
+    Ok(())
 }
 
 /// Lowers all size thresholds if `NODEDB_TEST_THRESHOLDS` is `low`, so that tests reach the code for large data with only a

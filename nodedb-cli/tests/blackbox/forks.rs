@@ -386,6 +386,26 @@ async fn a_fork_of_a_schedule_leaves_no_low_priority() {
     assert_eq!(policies, [ordinary]);
 }
 
+#[tokio::test]
+async fn the_list_follows_a_rename_whose_sync_fails() {
+    let (folder, ports) = (Folder::new("fork-sync"), port_range());
+    let server = start(folder.path(), &ports, &[]);
+    rows(&server.connect().await, "CREATE FORK old").await;
+    assert!(server.terminate().success());
+    let mut faulty = source(folder.path(), &ports, &[]);
+    let server =
+        Server::launch(faulty.env("NODEDB_TEST_FAULT", "fork_syncing")).expect("it starts");
+    let client = server.connect().await;
+    let listed = "SELECT string_agg(name || ' ' || commit_ts, ' ') FROM ndb_forks";
+    let before = value(&client, listed).await;
+    assert_eq!(refusal(&client, "CREATE FORK new").await, "58030");
+    assert!(!folder.path().join("forks/new").exists());
+    assert_eq!(value(&client, listed).await, before);
+    assert_eq!(refusal(&client, "ALTER FORK old RESET").await, "58030");
+    assert_ne!(value(&client, listed).await, before);
+    until(&server, STATE, "running").await;
+}
+
 #[test]
 fn an_embedded_node_makes_only_the_directory() {
     let folder = Folder::new("fork-embedded");

@@ -39,8 +39,7 @@ fn remove_all(path: &Path) -> Result<()> {
 }
 
 fn rename(from: &Path, to: &Path) -> Result<()> {
-    fs::rename(from, to).map_err(|e| io("cannot rename", from, &e))?;
-    sync_parent(to)
+    fs::rename(from, to).map_err(|e| io("cannot rename", from, &e))
 }
 
 impl Folder {
@@ -114,8 +113,18 @@ impl Folder {
         Ok(names)
     }
 
+    /// Makes the renames of a fork durable. It is a step of its own, because they have taken effect even if it fails.
+    pub fn sync(&self, name: &str) -> Result<()> {
+        planted::fail_at("fork_syncing")?;
+        sync_parent(&self.of(name))
+    }
+
     /// Removes what work on a fork has left beside its directory.
     pub fn remove_aside(&self, name: &str) -> Result<()> {
+        if self.aside(name, DROPPED).exists() {
+            // A crash must not give the fork's name back to a directory that is partly deleted.
+            self.sync(name)?;
+        }
         remove_all(&self.aside(name, UNFINISHED))?;
         remove_all(&self.aside(name, DROPPED))
     }
@@ -128,7 +137,7 @@ impl Folder {
     }
 
     /// Makes the complete copy at the path of [`Folder::prepare`] the directory of the fork. An earlier directory stays until
-    /// [`Folder::remove_aside`].
+    /// [`Folder::remove_aside`]. [`Folder::sync`] must follow.
     pub fn install(&self, name: &str) -> Result<()> {
         self.retire(name)?;
         let (path, dropped) = (self.of(name), self.aside(name, DROPPED));

@@ -132,7 +132,10 @@ impl Reservation {
             Change::Renew { valid_us } => self.renew(valid_us),
             Change::Drop => self.remove(),
         };
-        let done = done.and(self.forks.folder.remove_aside(&self.name));
+        // If a reset could rename neither directory, the next start needs them.
+        let is_between = self.exists && !self.forks.folder.of(&self.name).exists();
+        let removed = (!is_between).then(|| self.forks.folder.remove_aside(&self.name));
+        let done = done.and(removed.unwrap_or(Ok(())));
         done.map_err(|failure| self.explain(failure))?;
         let state = self.forks.lock();
         let describe = || (self.forks).describe(&state, &self.name, &state.forks[&self.name]);
@@ -244,8 +247,9 @@ impl Reservation {
         Ok(())
     }
 
-    /// Starts the fork's process, if it gets one, and waits until that accepts clients.
+    /// Makes the new directory durable. Then it starts the fork's process, if it gets one, and waits until that accepts clients.
     fn serve(&self) -> Result<()> {
+        self.forks.folder.sync(&self.name)?;
         let is_served = self.forks.launch(self.forks.lock(), &self.name);
         while is_served && !self.with_entry(|entry| entry.process.poll(&self.name))? {
             check_wanted(&self.cancelled)?;
