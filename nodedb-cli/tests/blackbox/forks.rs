@@ -406,6 +406,23 @@ async fn the_list_follows_a_rename_whose_sync_fails() {
     until(&server, STATE, "running").await;
 }
 
+#[tokio::test]
+async fn a_drop_ends_a_creation() {
+    let folder = Folder::new("fork-cancel");
+    let server = start(folder.path(), &port_range(), &[]);
+    let (creator, client) = (server.connect().await, server.connect().await);
+    let dropping = async {
+        while value(&client, "SELECT count(*) FROM ndb_forks").await == "0" {}
+        rows(&client, "DROP FORK f").await;
+    };
+    let (created, ()) = tokio::join!(creator.simple_query("CREATE FORK f"), dropping);
+    if let Err(error) = created {
+        assert_eq!(error.code().map(|code| code.code()), Some("57014"));
+    }
+    assert_eq!(value(&client, "SELECT count(*) FROM ndb_forks").await, "0");
+    assert!(entries(&folder.path().join("forks")).is_empty());
+}
+
 #[test]
 fn an_embedded_node_makes_only_the_directory() {
     let folder = Folder::new("fork-embedded");

@@ -91,6 +91,12 @@ struct Entry {
     process: Process,
 }
 
+impl Entry {
+    fn is_being_created(&self) -> bool {
+        (self.reserved.as_ref()).is_some_and(|own| matches!(own.change, Change::Create { .. }))
+    }
+}
+
 /// The host in the URLs of forks.
 fn host(config: &Config) -> String {
     if let Some(given) = &config.cluster.advertise {
@@ -288,7 +294,7 @@ impl State {
             let message = format!("must be owner of fork {name}");
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
-        if entry.reserved.is_some() {
+        if entry.reserved.is_some() && !(is_drop && entry.is_being_created()) {
             let message = format!("fork \"{name}\" is being changed by another statement");
             return Err(Failure::new(SqlState::ObjectInUse, message));
         }
@@ -338,6 +344,9 @@ impl Forks for NodeForks {
             state.check_change(&request)?;
         }
         let entry = state.forks.get_mut(name).expect("it was found or added");
+        if entry.is_being_created() {
+            return Ok(work::drop_after_creation(self.clone(), request));
+        }
         if let Change::Renew { valid_us } = request.change {
             work::check_renewal(&entry.record, &request.by, self.now_us() + valid_us)?;
         }

@@ -11,11 +11,13 @@ use std::thread::JoinHandle;
 
 use futures::channel::oneshot;
 use nodedb_data::backup::check_wanted;
-use nodedb_transaction::node::forks::{AsOf, Change, Fork, MEMBER_VALIDITY_US_MAX, Work};
+use nodedb_transaction::node::forks::{
+    AsOf, Change, Fork, Forks, MEMBER_VALIDITY_US_MAX, Request, Work, owns,
+};
 use nodedb_transaction::shutdown;
 use nodedb_types::access::Authority;
 use nodedb_types::wall_time::shown;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, RoleId, SqlState};
 
 use super::folder::{link_models, share_blocks};
 use super::record::Record;
@@ -29,6 +31,8 @@ use crate::planted;
 pub(super) struct Reserved {
     pub change: Change,
     pub cancelled: Arc<AtomicBool>,
+    /// Those of the `DROP FORK` statements that wait for the end of a creation. Nothing is ever sent.
+    pub droppers: Vec<oneshot::Sender<()>>,
 }
 
 /// The exclusive right to make one change to a fork. Dropping it takes the lock of the forks.
@@ -82,6 +86,35 @@ pub(super) fn check_renewal(record: &Record, who: &Authority, until_us: i64) -> 
         .with_hint("Specify a shorter time, or reset the fork first."))
 }
 
+/// Returns the work of a `DROP FORK` that finds its fork being created. It cancels the creation, and drops what that leaves.
+pub(super) fn drop_after_creation(forks: Arc<NodeForks>, request: Request) -> Work {
+    Box::pin(async move {
+        let (sender, ended) = oneshot::channel();
+        cancel_creation(&forks, &request, sender);
+        // The end of the reservation drops the sender.
+        let _ = ended.await;
+        let work = match forks.reserve(request) {
+            Err(failure) if failure.code() == SqlState::UndefinedObject => return Ok(None),
+            work => work?,
+        };
+        work.await
+    })
+}
+
+fn cancel_creation(forks: &NodeForks, request: &Request, dropper: oneshot::Sender<()>) {
+    let mut state = forks.lock();
+    // Another role may have taken the name since the request was checked.
+    if let Some(entry) = state.forks.get_mut(&request.name)
+        && entry.is_being_created()
+        && owns(&request.by, RoleId(entry.record.owner))
+        && let Some(reserved) = &mut entry.reserved
+    {
+        reserved.cancelled.store(true, Ordering::Relaxed);
+        reserved.droppers.retain(|other| !other.is_canceled());
+        reserved.droppers.push(dropper);
+    }
+}
+
 impl Reservation {
     /// Reserves the fork `name`, whose entry in `forks` is `entry`.
     pub fn new(
@@ -95,6 +128,7 @@ impl Reservation {
         entry.reserved = Some(Reserved {
             change,
             cancelled: cancelled.clone(),
+            droppers: Vec::new(),
         });
         Reservation {
             forks: forks.clone(),
@@ -149,6 +183,11 @@ impl Reservation {
         }
         if matches!(self.forks.lock().supervisor, Supervisor::Stopped) {
             return shutdown::stopping();
+        }
+        let has_droppers = |own: &Reserved| !own.droppers.is_empty();
+        if self.with_entry(|entry| entry.reserved.as_ref().is_some_and(has_droppers)) {
+            let message = format!("fork \"{}\" was dropped by another statement", self.name);
+            return Failure::new(SqlState::QueryCanceled, message);
         }
         // A client that has cancelled does not wait for this. The space of the copy is free again by now.
         let message = "the disk has too little free space for this fork";
