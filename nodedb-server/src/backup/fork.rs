@@ -11,10 +11,11 @@ use nodedb_data::backup::make::Cores;
 use nodedb_data::backup::{Wanted, check_wanted};
 use nodedb_data::core::run::IoChoice;
 use nodedb_transaction::node::consumers::Consumers;
+use nodedb_types::lineage::HistoryId;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::node::NodeBackups;
-use super::{Moment, Storage, TimedCommit, undone};
+use super::{Moment, Storage, TimedCommit, histories, open_all, undone};
 use crate::data_dir::key::DirectoryKey;
 use crate::data_dir::{self, Manifest, random_word, with_io};
 
@@ -27,6 +28,20 @@ pub(crate) struct ForkTarget<'a> {
     pub cancelled: &'a Arc<AtomicBool>,
     /// Fails if the directory's disk has too little space.
     pub check_space: Wanted<'a>,
+    /// Fails if that disk has no room for a copy of so many bytes.
+    pub check_room: &'a dyn Fn(u64) -> Result<()>,
+}
+
+/// Returns the size of the base with which a restore of `moment` begins. The restored directory may be larger.
+fn base_bytes(storage: &Storage, moment: Moment, history: HistoryId) -> Result<u64> {
+    // The restore gives the warnings.
+    let (backups, _) = open_all(storage, &|_| {})?;
+    let all = histories::group(&backups);
+    let (history, until) = histories::choose(&all, moment, Some(history))?;
+    let bases = (history.backups.iter()).filter_map(|backup| backup.contents.base_for(until));
+    Ok(bases
+        .max_by_key(|base| base.since)
+        .map_or(0, |base| base.bytes))
 }
 
 impl NodeBackups {
@@ -108,6 +123,7 @@ impl NodeBackups {
             // With the node's own history, the commits of no other history or database can be restored.
             let history = self.cores.lineage().newest().unwrap_or_default();
             let warn = |detail: String| tracing::warn!(detail, "a fork works around damage");
+            (target.check_room)(base_bytes(&storage, moment, history)?)?;
             super::restore(
                 &storage,
                 target.path,

@@ -6,7 +6,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -177,6 +177,34 @@ impl Folder {
         }
         Ok(())
     }
+
+    /// Fails with 53100 if a copy of so many bytes would make the disk low, and so stop all forks (B2).
+    pub fn check_room(&self, bytes: u64) -> Result<()> {
+        let Ok(disk) = rustix::fs::statvfs(&self.path) else {
+            return Ok(());
+        };
+        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let room = free_bytes.saturating_sub(reserve::default_bytes(&self.path));
+        if bytes <= room {
+            return Ok(());
+        }
+        let (needed, room) = (bytes.div_ceil(1 << 20), room >> 20);
+        let message = "the disk has too little free space for this fork";
+        Err(Failure::new(SqlState::DiskFull, message)
+            .with_detail(format!(
+                "The copy needs {needed} MB, and forks may take {room} MB."
+            ))
+            .with_hint("Drop some forks, or free other disk space."))
+    }
+}
+
+/// Returns the space that the file `shard` and the others in its folder take. It leaves out what cannot be read.
+pub(super) fn store_bytes(shard: &Path) -> u64 {
+    let entries = shard.parent().and_then(|store| fs::read_dir(store).ok());
+    let files = entries.into_iter().flatten().flatten();
+    files
+        .filter_map(|file| Some(file.metadata().ok()?.blocks() * 512))
+        .sum()
 }
 
 /// Makes the empty file `to` share the blocks of `from`, up to `size`. Returns the length of the beginning that is shared.
@@ -230,6 +258,21 @@ mod tests {
     use nodedb_testing::TempDir;
 
     use super::*;
+
+    #[test]
+    fn a_copy_that_cannot_fit_is_refused() {
+        let root = TempDir::new("fork-room");
+        let mut config = Config::default();
+        config.forks.dir = Some(root.0.clone());
+        for name in ["a", "b"] {
+            fs::write(root.0.join(name), nodedb_encryption::random::<8192>()).unwrap();
+        }
+        let (folder, bytes) = (Folder::new(&config), store_bytes(&root.0.join("a")));
+        assert!(bytes >= 2 * 8192, "{bytes}");
+        folder.check_room(bytes).unwrap();
+        let refused = folder.check_room(1 << 60).unwrap_err();
+        assert_eq!(refused.code(), SqlState::DiskFull);
+    }
 
     #[test]
     fn a_crash_leaves_whole_forks_and_foreign_entries() {

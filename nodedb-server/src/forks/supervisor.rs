@@ -18,6 +18,8 @@ use super::{NodeForks, State};
 
 /// The pause between two rounds. It bounds what forks can write after the disk has become low.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// How long the processes outlast a low disk while a cancelled copy gives its space back.
+const CANCEL_MAX: Duration = Duration::from_secs(1);
 /// The pause before a process is started again. It doubles each time that the process ends soon after its start.
 const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The longest pause before a process is started again, and the pause before a failed expiry is repeated.
@@ -190,16 +192,24 @@ impl NodeForks {
     }
 
     fn run_rounds(self: &Arc<Self>) {
+        let mut low_since: Option<Instant> = None;
         while !matches!(self.lock().supervisor, Supervisor::Stopped) {
             self.start_queued();
             self.store_keys();
+            // A copy that notices a low disk ends by itself, so this comes before the look at the disk.
+            let is_copying = self.is_copying();
             match self.folder.check_space() {
                 Ok(()) => {
+                    low_since = None;
                     self.drop_expired();
                     self.start_due();
                 }
                 Err(failure) => {
-                    self.stop_all(&failure);
+                    self.cancel_all();
+                    let since = *low_since.get_or_insert_with(Instant::now);
+                    if !is_copying || since.elapsed() >= CANCEL_MAX {
+                        self.stop_all(&failure);
+                    }
                     self.drop_expired();
                 }
             }
@@ -213,13 +223,23 @@ impl NodeForks {
         self.start_queued();
     }
 
-    /// Kills all processes and cancels all copies, so that the source keeps the rest of the disk.
+    fn is_copying(&self) -> bool {
+        let state = self.lock();
+        let mut all = state.forks.values().filter_map(|own| own.reserved.as_ref());
+        all.any(|own| matches!(own.change, Change::Create { .. } | Change::Reset))
+    }
+
+    fn cancel_all(&self) {
+        let state = self.lock();
+        for reserved in state.forks.values().filter_map(|own| own.reserved.as_ref()) {
+            reserved.cancelled.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Kills all processes, so that the source keeps the rest of the disk.
     fn stop_all(&self, why: &Failure) {
         let (mut state, mut children) = (self.lock(), Vec::new());
         for (fork, entry) in &mut state.forks {
-            if let Some(reserved) = &entry.reserved {
-                reserved.cancelled.store(true, Ordering::Relaxed);
-            }
             if let Some(child) = entry.process.take() {
                 tracing::warn!(fork, hint = why.hint(), "a fork is stopped: {why}");
                 children.push(child);

@@ -4,6 +4,7 @@
 //! needs an ordinary priority: while it clones, it holds a lock of the file system that the source's cores need (F4). A
 //! thread inherits its priority, and a schedule runs with a low one. So the supervisor starts it.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +20,7 @@ use nodedb_types::access::Authority;
 use nodedb_types::wall_time::shown;
 use nodedb_types::{Failure, Result, RoleId, SqlState};
 
-use super::folder::{link_models, share_blocks};
+use super::folder::{link_models, share_blocks, store_bytes};
 use super::record::Record;
 use super::supervisor::{PROCESS_POLL, Supervisor};
 use super::{Entry, NodeForks};
@@ -248,9 +249,18 @@ impl Reservation {
             key: source.key.as_ref(),
             cancelled: &self.cancelled,
             check_space: &|| folder.check_space(),
+            check_room: &|bytes| folder.check_room(bytes),
         };
         let wanted = || check_wanted(&self.cancelled);
-        let share = |from: &Path, to: &Path, size| share_blocks(from, to, size, &wanted);
+        let is_first = Cell::new(true);
+        let share = |from: &Path, to: &Path, size: u64| -> Result<u64> {
+            let shared = share_blocks(from, to, size, &wanted)?;
+            // The first file shows whether all will be copied.
+            if size > 0 && is_first.replace(false) && shared == 0 {
+                folder.check_room(store_bytes(from))?;
+            }
+            Ok(shared)
+        };
         let past = |moment| backups.fork_past(&target, moment).map(|own| (own, false));
         let (until, is_cloned) = match as_of {
             None => backups.fork_present(&target, &node.sessions.consumers, &share)?,
