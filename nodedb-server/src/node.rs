@@ -102,6 +102,9 @@ impl Node {
             if let Some(verifier) = config.forks.source_password.clone() {
                 planes.run(async |worker| login::set_verifier(&worker, verifier).await)?;
             }
+            if let Some(roles) = &config.forks.source_superusers {
+                planes.node.shared().logins.admit_only(roles);
+            }
             planes::check_listen(config, &planes.node)?;
             planes.backups.start_archive(None)?;
             sockets.serve(&planes.pool, &planes.node)?;

@@ -423,6 +423,67 @@ async fn a_drop_ends_a_creation() {
     assert!(entries(&folder.path().join("forks")).is_empty());
 }
 
+async fn admits(url: &str, user: &str, password: &str) -> bool {
+    let (host, port) = (address_in(url).ip(), address_in(url).port());
+    let login = format!("host={host} port={port} dbname=nodedb user={user} password={password}");
+    tokio_postgres::connect(&login, NoTls).await.is_ok()
+}
+
+async fn until_admits(url: &str, user: &str, password: &str) {
+    let began = Instant::now();
+    while !admits(url, user, password).await {
+        assert!(began.elapsed() < HANG_MAX, "{user} cannot log in");
+        // reason: the source restarts its fork in the background.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test]
+async fn revoked_superusers_cannot_log_in() {
+    let folder = Folder::new("fork-revoked");
+    let [data, archive] = ["data", "archive"].map(|name| folder.path().join(name));
+    let archive = archive.to_str().expect("UTF-8");
+    let server = start(&data, &port_range(), &["--archive", archive]);
+    let client = server.connect().await;
+    rows(&client, &format!("BACKUP TO '{archive}'")).await;
+    for name in ["dropped", "demoted", "changed"] {
+        rows(
+            &client,
+            &format!("CREATE USER {name} SUPERUSER PASSWORD 'old'"),
+        )
+        .await;
+    }
+    let token = value(&client, "CREATE TOKEN t FOR changed VALID FOR '1 day'").await;
+    let present = value(&client, "CREATE FORK present").await;
+    let commit = value(&client, "SELECT commit_ts FROM ndb_forks").await;
+    assert!(admits(&present, "nodedb", "any").await);
+    for sql in [
+        "ALTER ROLE nodedb PASSWORD 'root'",
+        "DROP ROLE dropped",
+        "ALTER ROLE demoted NOSUPERUSER",
+        "ALTER ROLE changed PASSWORD 'new'",
+        "DROP TOKEN t FOR changed",
+    ] {
+        rows(&client, sql).await;
+    }
+    let began = Instant::now();
+    while admits(&present, "nodedb", "any").await {
+        assert!(began.elapsed() < HANG_MAX, "the fork trusts local users");
+    }
+    until_admits(&present, "nodedb", "root").await;
+    assert!(!admits(&present, "nodedb", "any").await);
+    assert!(admits(&present, "token", &token).await);
+
+    let past = value(&client, &format!("CREATE FORK past AS OF {commit}")).await;
+    assert!(admits(&past, "changed", "new").await);
+    for user in ["dropped", "demoted", "changed"] {
+        assert!(!admits(&past, user, "old").await, "{user}");
+    }
+    assert!(!admits(&past, "token", &token).await);
+    rows(&client, "ALTER ROLE demoted SUPERUSER").await;
+    until_admits(&past, "demoted", "old").await;
+}
+
 #[test]
 fn an_embedded_node_makes_only_the_directory() {
     let folder = Folder::new("fork-embedded");

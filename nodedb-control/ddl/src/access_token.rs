@@ -3,6 +3,7 @@
 use futures::future::LocalBoxFuture;
 use nodedb_expr::function::add_in;
 use nodedb_transaction::node::activity::now_us;
+use nodedb_transaction::node::forks::revocation_warning;
 use nodedb_transaction::random::random;
 use nodedb_types::access_token::{self, AccessToken};
 use nodedb_types::datetime::{Interval, TimeZone};
@@ -111,7 +112,8 @@ pub fn drop_token<'a>(
         };
         role.tokens.remove(at);
         write(ddl, role).await?;
-        Ok(Outcome::Done)
+        let warning = revocation_warning(&ddl.worker().node.monitor);
+        Ok(Outcome::noted(Vec::from_iter(warning)))
     })
 }
 

@@ -12,6 +12,7 @@ use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::role::row;
 use nodedb_transaction::catalog::system;
 use nodedb_transaction::execute::compute::offload;
+use nodedb_transaction::node::forks::revocation_warning;
 use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::persist::store;
 use nodedb_transaction::random::random;
@@ -396,7 +397,13 @@ pub async fn alter(
 ) -> Result<Outcome> {
     let may = |role: &Role| check_may(ddl, role, Action::Alter(&options));
     let mut role = held(ddl, name, may, stop).await?;
-    let notices = apply(ddl, &mut role, options).await?;
+    let (password, could_log_in) = (role.password.clone(), role.has(Right::Login));
+    let mut notices = apply(ddl, &mut role, options).await?;
+    let is_revoked = role.password != password || !role.has(Right::Login);
+    // Forks follow the password of the built-in superuser.
+    if could_log_in && is_revoked && role.id != RoleId::OWNER {
+        notices.extend(revocation_warning(&ddl.worker().node.monitor));
+    }
     write(ddl, role).await?;
     Ok(Outcome::noted(notices))
 }
@@ -551,6 +558,10 @@ pub async fn drop_roles(
                 write(ddl, changed).await?;
             }
         }
+    }
+    // Each missing role has a notice.
+    if notices.len() < names.len() {
+        notices.extend(revocation_warning(&ddl.worker().node.monitor));
     }
     Ok(Outcome::noted(notices))
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use nodedb_types::RoleId;
 use nodedb_types::scram::Verifier;
 
 /// The settings of a node's forks.
@@ -15,6 +16,8 @@ pub struct ForkConfig {
     pub dir: Option<PathBuf>,
     /// In the process of a fork, the password that the superuser has in the source.
     pub(crate) source_password: Option<Verifier>,
+    /// In the process of a fork from the past, the only other roles that may log in, with their passwords in the source.
+    pub(crate) source_superusers: Option<Vec<(RoleId, Option<Verifier>)>>,
 }
 
 impl Default for ForkConfig {
@@ -24,6 +27,7 @@ impl Default for ForkConfig {
             memory: 256 << 20,
             dir: None,
             source_password: None,
+            source_superusers: None,
         }
     }
 }

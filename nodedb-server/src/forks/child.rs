@@ -14,11 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nodedb_bridge::schedule;
+use nodedb_transaction::node::Node;
+use nodedb_types::role::{Right, Role};
 use nodedb_types::scram::Verifier;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, RoleId, SqlState};
 use serde::{Deserialize, Serialize};
 
 use super::ffi;
+use super::record::Record;
 use crate::config::Config;
 use crate::data_dir::key::DirectoryKey;
 
@@ -47,14 +50,51 @@ const VARIABLES: [&str; 5] = [
 ];
 
 /// How a fork's process admits clients, so that it trusts nobody whom its source would ask for a password (F5).
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub struct Handover {
-    pub(super) requires_passwords: bool,
+    requires_passwords: bool,
     /// The verifier of the password that the superuser has in the source now.
-    pub(super) password: Option<String>,
+    password: Option<String>,
+    /// For a fork from the past, the ids and verifiers of the superusers that can log in to the source now. It admits no other
+    /// role, because its catalog has the privileges and the credentials that were revoked since.
+    superusers: Option<Vec<(u32, Option<String>)>>,
 }
 
 impl Handover {
+    /// `source` is `None` between two tenures of a cluster node.
+    pub(super) fn new(
+        config: &Config,
+        record: &Record,
+        source: Option<&Node>,
+        now_us: i64,
+    ) -> Handover {
+        let catalog = source.map(|node| node.catalogs.shared());
+        let verifier = |role: &Role| role.password.as_ref().map(ToString::to_string);
+        let superusers = || {
+            let mut found = Vec::new();
+            for role in catalog.iter().flat_map(|catalog| catalog.all_roles()) {
+                let is_valid = role.valid_until.is_none_or(|until| now_us < until);
+                if is_valid && role.has(Right::Superuser) && role.has(Right::Login) {
+                    found.push((role.id.0, verifier(&role)));
+                }
+            }
+            found.sort();
+            found
+        };
+        Handover {
+            // A follower may not know the password yet.
+            requires_passwords: record.requires_passwords || config.requires_passwords,
+            password: catalog.as_ref().and_then(|own| verifier(&own.owner())),
+            superusers: record.is_past.then(superusers),
+        }
+    }
+
+    /// Whether a process that has got `earlier` must start again. Without a password there is nothing to revoke, or the source
+    /// is a follower that knows too little.
+    pub(super) fn replaces(&self, earlier: &Handover) -> bool {
+        self.password.is_some() && self != earlier
+    }
+
     /// Makes this process the child of a source's server: it gets a low priority, and ends with that server. Call it before
     /// any thread is started, and before a key is read.
     pub fn receive() -> Result<Handover> {
@@ -78,6 +118,11 @@ impl Handover {
         // A superuser with a password has the same effect.
         config.requires_passwords = self.requires_passwords && password.is_none();
         config.forks.source_password = password;
+        let parsed = |(id, text): (u32, Option<String>)| {
+            (RoleId(id), text.as_deref().and_then(Verifier::parse))
+        };
+        config.forks.source_superusers =
+            (self.superusers).map(|all| all.into_iter().map(parsed).collect());
     }
 }
 

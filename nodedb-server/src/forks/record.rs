@@ -28,6 +28,8 @@ pub(super) struct Record {
     pub as_of_us: i64,
     pub created_us: i64,
     pub is_cloned: bool,
+    /// Whether it was made with `AS OF`, and has not been reset since.
+    pub is_past: bool,
 }
 
 impl Record {

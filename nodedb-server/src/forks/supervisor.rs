@@ -14,7 +14,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::child::{Child, Handover};
 use super::work::{Reservation, spawn};
-use super::{NodeForks, State};
+use super::{Entry, NodeForks, State};
 
 /// The pause between two rounds. It bounds what forks can write after the disk has become low.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -44,6 +44,8 @@ pub(super) enum Supervisor {
 #[derive(Default)]
 pub(super) struct Process {
     child: Option<Child>,
+    /// What the last process has got at its start.
+    handover: Option<Handover>,
     started: Option<Instant>,
     /// Why there is no process.
     failure: Option<Failure>,
@@ -202,6 +204,7 @@ impl NodeForks {
                 Ok(()) => {
                     low_since = None;
                     self.drop_expired();
+                    self.stop_outdated();
                     self.start_due();
                 }
                 Err(failure) => {
@@ -307,6 +310,33 @@ impl NodeForks {
         }
     }
 
+    fn handover(&self, state: &State, entry: &Entry) -> Handover {
+        let node = (state.source.as_ref()).and_then(|source| source.node.upgrade());
+        Handover::new(&state.config, &entry.record, node.as_deref(), self.now_us())
+    }
+
+    /// Kills a process that admits superusers by credentials that the source has changed (F5). It starts again at once.
+    fn stop_outdated(&self) {
+        let mut state = self.lock();
+        let is_outdated = |entry: &Entry| {
+            let is_replaced = |earlier: &Handover| self.handover(&state, entry).replaces(earlier);
+            entry.reserved.is_none()
+                && entry.process.child.is_some()
+                && entry.process.handover.as_ref().is_some_and(is_replaced)
+        };
+        let found = state.forks.iter().find(|(_, entry)| is_outdated(entry));
+        let Some(fork) = found.map(|(name, _)| name.clone()) else {
+            return;
+        };
+        let child = (state.forks.get_mut(&fork)).and_then(|entry| entry.process.take());
+        drop(state);
+        tracing::info!(
+            fork,
+            "a fork restarts, because the source's superusers have changed"
+        );
+        drop(child);
+    }
+
     fn start_due(&self) {
         let (now_us, mut state, mut due) = (self.now_us(), self.lock(), Vec::new());
         for (name, entry) in (state.forks.iter_mut()).filter(|(_, own)| own.reserved.is_none()) {
@@ -334,16 +364,7 @@ impl NodeForks {
         if matches!(state.supervisor, Supervisor::Stopped) {
             return true;
         }
-        let owner = source
-            .node
-            .upgrade()
-            .map(|own| own.catalogs.shared().owner());
-        let password = owner.and_then(|role| role.password.as_ref().map(ToString::to_string));
-        let handover = Handover {
-            // A follower may not know the password yet.
-            requires_passwords: entry.record.requires_passwords || state.config.requires_passwords,
-            password,
-        };
+        let handover = self.handover(&state, entry);
         let (config, key) = (state.config.clone(), source.key.clone());
         drop(state);
         let dir = self.folder.of(name);
@@ -361,7 +382,7 @@ impl NodeForks {
         match child {
             Ok(child) => {
                 (process.child, process.failure) = (Some(child), None);
-                process.started = Some(Instant::now());
+                (process.started, process.handover) = (Some(Instant::now()), Some(handover));
             }
             Err(error) => process.fail(
                 name,

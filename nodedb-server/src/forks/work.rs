@@ -278,6 +278,7 @@ impl Reservation {
             as_of_us: until.unix_ms as i64 * 1000,
             created_us: now_us,
             is_cloned,
+            is_past: as_of.is_some(),
             ..old
         };
         record.write(&path)?;

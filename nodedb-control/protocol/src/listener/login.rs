@@ -36,7 +36,7 @@ use nodedb_transaction::random::random;
 use nodedb_types::limits::PASSWORD_CHECKS_MAX;
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::scram::{Exchange, Verifier, authenticated, is_same};
-use nodedb_types::{DatabaseId, Failure, Result, SqlState, access_token};
+use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState, access_token};
 
 use super::jwt;
 use super::key_set::KeySets;
@@ -70,6 +70,8 @@ pub struct Logins {
     /// The checks of one queue from one address run one after the other, so they delay no other queue.
     turns: Mutex<HashMap<(Claimant, Queue), Weak<Turn>>>,
     pub(super) key_sets: KeySets,
+    /// See [`Logins::admit_only`].
+    admitted: OnceLock<HashMap<RoleId, Option<Verifier>>>,
 }
 
 type Turn = tokio::sync::Mutex<()>;
@@ -110,6 +112,24 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Logins {
+    /// Refuses all tokens, and treats all roles as unknown except these and the built-in superuser. The given passwords
+    /// replace those in the catalog. It is for a node whose catalog has logins that were revoked since. Only the first call
+    /// counts.
+    pub fn admit_only(&self, roles: &[(RoleId, Option<Verifier>)]) {
+        self.admitted
+            .get_or_init(|| roles.iter().cloned().collect());
+    }
+
+    /// Returns the role that may log in as `user`, and its password.
+    fn find(&self, node: &Node, user: &str) -> Option<(Arc<Role>, Option<Verifier>)> {
+        let role = node.catalogs.shared().role(user)?;
+        let password = match self.admitted.get().filter(|_| role.id != RoleId::OWNER) {
+            Some(admitted) => admitted.get(&role.id)?.clone(),
+            None => role.password.clone(),
+        };
+        Some((role, password))
+    }
+
     fn secret(&self) -> Result<&[u8; 32]> {
         if self.secret.get().is_none() {
             let bytes = random()?;
@@ -230,7 +250,7 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
     check_encrypted(origin)?;
     let owner = catalog.owner();
     let is_open = is_local(origin) && trusts_local_clients(node);
-    let found = catalog.role(user);
+    let (found, password) = node.shared().logins.find(node, user).unzip();
     let now = now_us(&node.clock);
     let is_valid = |role: &Arc<Role>| role.valid_until.is_none_or(|until| now < until);
     if certified == Some(user)
@@ -238,7 +258,7 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
     {
         return check(&role).map(|()| Demand::Nothing(role));
     }
-    let password = found.as_ref().and_then(|role| role.password.clone());
+    let password = password.flatten();
     if is_open && password.is_none() {
         let role = found.unwrap_or(owner);
         return check(&role).map(|()| Demand::Nothing(role));
@@ -432,6 +452,11 @@ pub fn in_database(node: &Node, origin: Origin, name: Option<&str>) -> Origin {
 /// expired one fail with the same 28P01.
 pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Principal> {
     check_encrypted(origin)?;
+    if node.shared().logins.admitted.get().is_some() {
+        let message = "a fork from the past accepts no tokens";
+        return Err(Failure::new(SqlState::InvalidAuthorization, message)
+            .with_hint("Log in as a superuser of its source, with a password or a certificate."));
+    }
     if access_token::is_jwt(token) {
         // Such tokens expire all the time, so a failure does not delay the other clients of the address.
         let verified = jwt::verify(node, token, origin.database.unwrap_or(DatabaseId::DEFAULT));
