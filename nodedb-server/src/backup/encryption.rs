@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use nodedb_bridge::reloadable::Reloadable;
+use nodedb_data::backup::contents::{CONTENTS, CONTENTS_COPY};
 use nodedb_data::backup::damaged;
 use nodedb_data::backup::objects::{Object, Objects};
 use nodedb_encryption::{Key, KeyId, sealed_by};
@@ -79,22 +80,31 @@ impl Keys {
         }
     }
 
+    /// Returns the id that a file names as its key, unless it is plain or that key is here.
+    fn lacks_key_of(&self, bytes: &[u8]) -> Option<KeyId> {
+        sealed_by(bytes).filter(|id| !self.ids().contains(id))
+    }
+
     /// The error says what is wrong with the file.
-    fn decrypt(&self, name: &str, bytes: Vec<u8>) -> Result<Vec<u8>, &'static str> {
+    fn decrypt(&self, name: &str, bytes: Vec<u8>) -> Result<Vec<u8>, String> {
         let keys = self.all.get();
         let id = match (sealed_by(&bytes), keys.is_empty()) {
             (None, true) => return Ok(bytes),
             (Some(_), true) => {
-                return Err("it is encrypted; specify its key with --backup-key-file");
+                return Err(
+                    "it is encrypted; specify its key with --key-file or --backup-key-file"
+                        .to_owned(),
+                );
             }
             // Otherwise anybody who can write to the storage could supply the content.
-            (None, false) => return Err("it is not encrypted, but a key was specified"),
+            (None, false) => return Err("it is not encrypted, but a key was specified".to_owned()),
             (Some(id), false) => id,
         };
         let key = keys.iter().find(|key| key.id() == id);
-        let key = key.ok_or("it is encrypted with another key")?;
+        let key =
+            key.ok_or_else(|| format!("it is encrypted with another key, whose id is {id}"))?;
         key.open(name.as_bytes(), bytes)
-            .ok_or("its checksum is wrong")
+            .ok_or_else(|| "its checksum is wrong".to_owned())
     }
 }
 
@@ -107,6 +117,18 @@ pub(super) struct Encrypted {
 impl Encrypted {
     pub fn new(stored: Box<dyn Objects>, keys: Keys) -> Encrypted {
         Encrypted { stored, keys }
+    }
+
+    /// Whether a file with an unknown key shows that the operator's key is missing or wrong (K2). Damage can change the id of a
+    /// key too. So only a main list does, and only if the other one is missing or has an unknown key as well.
+    fn shows_wrong_key(&self, name: &str) -> Result<bool> {
+        let other = match name {
+            CONTENTS => CONTENTS_COPY,
+            CONTENTS_COPY => CONTENTS,
+            _ => return Ok(false),
+        };
+        let other = self.stored.get(other, None)?;
+        Ok(other.is_none_or(|list| self.keys.lacks_key_of(&list.bytes).is_some()))
     }
 }
 
@@ -121,15 +143,25 @@ impl Objects for Encrypted {
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Object>> {
         // A later piece of a shard's file may begin with any bytes, also with the magic.
-        let is_plain =
-            self.keys.is_empty() && !name.starts_with(nodedb_data::backup::contents::CONTENTS);
-        match self.stored.get(name, range)? {
-            Some(Object { bytes, version }) if !is_plain => match self.keys.decrypt(name, bytes) {
-                Ok(bytes) => Ok(Some(Object { bytes, version })),
-                Err(what) => Err(damaged(&self.location().join(name), what)),
-            },
-            other => Ok(other),
+        let is_plain = self.keys.is_empty() && !name.starts_with(CONTENTS);
+        let Object { bytes, version } = match self.stored.get(name, range)? {
+            Some(object) if !is_plain => object,
+            other => return Ok(other),
+        };
+        let lacks_key = self.keys.lacks_key_of(&bytes).is_some();
+        let damage = match self.keys.decrypt(name, bytes) {
+            Ok(bytes) => return Ok(Some(Object { bytes, version })),
+            Err(what) => damaged(&self.location().join(name), what),
+        };
+        if !(lacks_key && self.shows_wrong_key(name)?) {
+            return Err(damage);
         }
+        let code = if self.keys.is_empty() {
+            SqlState::InvalidAuthorization
+        } else {
+            SqlState::InvalidPassword
+        };
+        Err(Failure::new(code, damage.message().to_owned()))
     }
 
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
@@ -167,6 +199,34 @@ mod tests {
         let keys = Keys::of_secret(&Secret::passphrase(b"open sesame".to_vec()).unwrap());
         let refused = keys.encrypt("a", b"secret".to_vec()).unwrap_err();
         assert_eq!(refused.code(), SqlState::ObjectNotInPrerequisiteState);
+    }
+
+    #[test]
+    fn a_wrong_key_is_no_damage_and_damage_is_no_wrong_key() {
+        let (dir, key) = (nodedb_testing::TempDir::new("backup-key"), Key::random());
+        let write = |name: &str, flipped: u8| {
+            let mut bytes = key.seal(name.as_bytes(), b"list", Vec::new());
+            bytes[8] ^= flipped;
+            std::fs::write(dir.0.join(name), bytes).unwrap();
+        };
+        let refusal = |all: Vec<Key>| {
+            let location = nodedb_files::location::Location::Local(dir.0.clone());
+            let storage = super::super::Storage::new(location, Keys::of_secret(&Secret::Keys(all)));
+            storage
+                .for_reading()
+                .unwrap()
+                .get(CONTENTS, None)
+                .err()
+                .unwrap()
+        };
+        write(CONTENTS, 0);
+        write(CONTENTS_COPY, 0);
+        assert_eq!(refusal(Vec::new()).code(), SqlState::InvalidAuthorization);
+        let wrong = refusal(vec![Key::random()]);
+        assert_eq!(wrong.code(), SqlState::InvalidPassword);
+        assert!(wrong.message().contains(&key.id().to_string()));
+        write(CONTENTS, 1);
+        assert_eq!(refusal(vec![key.clone()]).code(), SqlState::DataCorrupted);
     }
 
     #[test]

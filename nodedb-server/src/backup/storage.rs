@@ -51,7 +51,7 @@ impl Storage {
     }
 
     /// Returns the storage for a command that has the secret of a data directory, and no key for backups. The backups there are
-    /// of an encrypted node with these master keys, or else of a plain node. Only the latter is told to `warn`.
+    /// of an encrypted node with these master keys, or else of a plain node. Warns if the backups are plain.
     pub fn with_secret(location: Location, secret: &Secret, warn: Warn<'_>) -> Result<Storage> {
         let encrypted = Storage::new(location.clone(), Keys::of_secret(secret));
         let plain = Storage::new(location, Keys::default());
@@ -145,10 +145,15 @@ impl Storage {
     pub(super) fn backups(&self) -> Result<(Vec<Backup>, Vec<Failure>)> {
         let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
         let is_folder = matches!(self.location, Location::Local(_));
+        let lasting = [
+            SqlState::DataCorrupted,
+            SqlState::InvalidAuthorization,
+            SqlState::InvalidPassword,
+        ];
         for storage in self.with_nodes()? {
             match Backup::open(storage.for_reading()?) {
                 // An outage of a bucket passes, and must not make a restore choose an older archive.
-                Err(failure) if is_folder || failure.code() == SqlState::DataCorrupted => {
+                Err(failure) if is_folder || lasting.contains(&failure.code()) => {
                     unreadable.push(failure)
                 }
                 opened => backups.extend(opened?),
