@@ -195,3 +195,42 @@ async fn a_reload_and_a_command_rotate_the_key() {
     assert!(!backup.exists());
     assert_filled(server).await;
 }
+
+#[tokio::test]
+async fn an_archive_follows_a_rotation() {
+    let folder = Folder::new("rotated-archive");
+    write_keys(&folder, "key", "1");
+    let archive = folder.path().join("archive");
+    let place = archive.to_str().expect("UTF-8");
+    let options = [
+        "--key-file",
+        "key",
+        "--archive",
+        place,
+        "--archive-every",
+        "1s",
+    ];
+    let server = start(&folder, "data", &options);
+    fill(&server, &folder).await;
+    let client = server.connect().await;
+    rows(&client, &format!("BACKUP TO '{place}'")).await;
+    let until = async |what: &str, is_done: &dyn Fn() -> bool| {
+        let began = Instant::now();
+        while !is_done() {
+            assert!(began.elapsed() < HANG_MAX, "{what}");
+            rows(&client, "UPDATE t SET id = id").await;
+            // reason: the archive works in the background.
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    write_keys(&folder, "key", "21");
+    rows(&client, "SELECT pg_reload_conf()").await;
+    let has_base = || archive.join("base-000002.list").exists();
+    until("no base has the new key", &has_base).await;
+    write_keys(&folder, "key", "2");
+    rows(&client, "SELECT pg_reload_conf()").await;
+    let restores = || ndb(&folder, "restore archive --data-dir copy --key-file key").0;
+    until("the new key does not restore the archive", &restores).await;
+    server.kill();
+    assert_filled(start(&folder, "copy", &["--key-file", "key"])).await;
+}

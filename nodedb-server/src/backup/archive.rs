@@ -17,6 +17,7 @@ use nodedb_data::backup::contents::{CONTENTS, CONTENTS_COPY, Contents};
 use nodedb_data::backup::make::{BackupWriter, Cut, Task};
 use nodedb_data::backup::objects::{Objects, read_contents, remove_where};
 use nodedb_data::backup::restorable::Fresh;
+use nodedb_encryption::KeyId;
 use nodedb_files::location::Location;
 use nodedb_types::wall_time::Downtime;
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
@@ -67,6 +68,8 @@ impl Archive {
         let storage = Storage::new(location, backups.keys.clone());
         let ((orders, received), cancelled) = (mpsc::channel(), storage.cancelled.clone());
         let archiver = Archiver {
+            keys: backups.keys.ids(),
+            has_new_key: false,
             backups,
             storage,
             node,
@@ -170,6 +173,10 @@ struct Archiver {
     /// When the last removal of files began, and the number of the oldest base at that time.
     cleaned: Option<(Instant, u32)>,
     warned: Option<Instant>,
+    /// The keys in the last round.
+    keys: Vec<KeyId>,
+    /// Whether the first key has changed since the last base was begun.
+    has_new_key: bool,
 }
 
 impl Archiver {
@@ -306,6 +313,7 @@ impl Archiver {
         if !std::mem::replace(&mut self.has_written, true) {
             tracing::info!(location = %writer.task.objects.location().display(), "the archive is up to date");
         }
+        self.follow_keys(&mut writer)?;
         self.clean_up(&mut writer)?;
         // Log can expire only up to a base, so each period of retention gets one.
         let stored = report(&mut writer);
@@ -319,6 +327,22 @@ impl Archiver {
         }
         self.writer = Some(writer);
         Ok(stored)
+    }
+
+    /// Keeps the newest moment restorable with the keys that the operator has after a reload. A new first key makes a base
+    /// due. So does the removal of a key that the newest base needs.
+    fn follow_keys(&mut self, writer: &mut BackupWriter) -> Result<()> {
+        let keys = self.backups.keys.ids();
+        if self.keys.iter().any(|id| !keys.contains(id)) {
+            self.backups.find_damage(writer, None)?;
+        }
+        self.has_new_key |= keys.first() != self.keys.first();
+        self.keys = keys;
+        // A base that is being taken has files with the old key, and resets the allowance.
+        if self.has_new_key {
+            writer.contents.allowance = 0;
+        }
+        Ok(())
     }
 
     /// Stores the log for a `BACKUP` statement, and takes a base if an earlier file that a restore needs is damaged.
@@ -397,6 +421,7 @@ impl Archiver {
                 schedule::low_priority();
                 take_base(&backups, &task, &contents)
             })?);
+            self.has_new_key = false;
         }
         Ok(())
     }
