@@ -3,21 +3,26 @@
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use nodedb_client::{Client, DataType, Failure};
+use nodedb_client::{Client, DataType, Failure, SqlState};
+use nodedb_files::Upload;
 use nodedb_files::format::{FileFormat, by_ending};
 use nodedb_files::parquet::values;
 use nodedb_files::text::sample::{Sample, lines};
 use nodedb_files::text::{Codec, decompressed};
+use nodedb_server::data_dir::key::TemporaryCipher;
 
 use super::mapping::{Mapping, MappingOptions, is_missing};
 use super::watch::Progress;
 use super::{csv, ndjson, npy, parquet};
+
+/// The bytes of a pipe that are copied at a time.
+const PIECE_BYTES: u64 = 64 << 10;
 
 /// Parses the value of `--format`.
 pub fn format_parser() -> impl TypedValueParser<Value = FileFormat> {
@@ -33,30 +38,69 @@ pub fn format_parser() -> impl TypedValueParser<Value = FileFormat> {
     names.try_map(|name| FileFormat::named(&name).ok_or("unknown format"))
 }
 
-/// Returns a file that can be read twice. The contents of a pipe are copied to a temporary file without a name.
-/// `first` has the bytes that were read already.
-fn seekable(first: &[u8], mut file: File) -> Result<File> {
-    if file.metadata()?.is_file() && file.stream_position()? == first.len() as u64 {
-        file.rewind()?;
-        return Ok(file);
+/// The bytes to import.
+enum Input {
+    /// Those that were read already, and the file with the rest.
+    Unread(Vec<u8>, File),
+    Repeatable(Upload),
+}
+
+impl Input {
+    /// Returns the bytes in a form that can be read twice. Those of a pipe are copied to a temporary file without a name.
+    fn repeatable(self) -> Result<Upload> {
+        let (first, mut file) = match self {
+            Input::Unread(first, file) => (first, file),
+            Input::Repeatable(stored) => return Ok(stored),
+        };
+        let found = file.metadata()?;
+        if found.is_file() && found.len() > 0 && file.stream_position()? == first.len() as u64 {
+            return Ok(stored(file, found.len(), None));
+        }
+        let path = std::env::temp_dir().join(format!("ndb-import-{:x}", getrandom::u64()?));
+        let copy = File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path);
+        let copy = copy.with_context(|| format!("cannot create {}", path.display()))?;
+        std::fs::remove_file(&path)?;
+        Ok(encrypted_copy(Cursor::new(first).chain(file), copy)?)
     }
-    let path = std::env::temp_dir().join(format!("ndb-import-{:x}", getrandom::u64()?));
-    let copy = File::options()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&path);
-    let mut copy = copy.with_context(|| format!("cannot create {}", path.display()))?;
-    std::fs::remove_file(&path)?;
-    copy.write_all(first)?;
-    io::copy(&mut file, &mut copy)?;
-    copy.rewind()?;
-    Ok(copy)
+
+    fn reader(self) -> Box<dyn Read + Send> {
+        match self {
+            Input::Unread(first, file) => Box::new(Cursor::new(first).chain(file)),
+            Input::Repeatable(stored) => Box::new(stored),
+        }
+    }
+}
+
+fn stored(file: File, bytes: u64, cipher: Option<TemporaryCipher>) -> Upload {
+    Upload::new(bytes, move |offset, buffer| {
+        let read = file.read_exact_at(buffer, offset);
+        read.map_err(|error| Failure::new(SqlState::IoError, error.to_string()))?;
+        if let Some(cipher) = &cipher {
+            cipher.apply(offset, buffer);
+        }
+        Ok(())
+    })
+}
+
+/// The blocks of a deleted file stay on the disk, and the rows may be meant for an encrypted directory.
+fn encrypted_copy(mut from: impl Read, mut to: File) -> io::Result<Upload> {
+    let (cipher, mut piece, mut bytes) = (TemporaryCipher::random(), Vec::new(), 0);
+    while from.by_ref().take(PIECE_BYTES).read_to_end(&mut piece)? > 0 {
+        cipher.apply(bytes, &mut piece);
+        to.write_all(&piece)?;
+        bytes += piece.len() as u64;
+        piece.clear();
+    }
+    Ok(stored(to, bytes, Some(cipher)))
 }
 
 /// The columns of a file with their types. A text file is read to its end, so every row fits.
-fn columns(file: File, format: FileFormat, mapping: &Mapping) -> Result<Vec<(String, DataType)>> {
+fn columns(file: Upload, format: FileFormat, mapping: &Mapping) -> Result<Vec<(String, DataType)>> {
     if format == FileFormat::Parquet {
         let all = values::columns(&values::footer(&file)?).into_iter();
         return Ok(all
@@ -125,32 +169,32 @@ pub async fn file(
         .take(Codec::MAGIC_BYTES)
         .read_to_end(&mut first)
         .with_context(cannot)?;
-    if Codec::of(&first).is_some() {
-        file = seekable(&std::mem::take(&mut first), file)?;
+    let is_compressed = Codec::of(&first).is_some();
+    let mut input = Input::Unread(first, file);
+    if is_compressed {
+        let file = input.repeatable()?;
         // The checksum comes last, when rows with damaged values would be committed already.
-        let mut bytes = decompressed(file.try_clone()?, None).map_err(plain)?;
+        let mut bytes = decompressed(file.clone(), None).map_err(plain)?;
         io::copy(&mut bytes, &mut io::sink()).with_context(cannot)?;
-        file.rewind()?;
+        input = Input::Repeatable(file);
     }
     if format == FileFormat::Npy {
-        let bytes = decompressed(Cursor::new(first).chain(file), None)
+        let bytes = decompressed(input.reader(), None)
             .map_err(plain)
             .with_context(cannot)?;
         return npy::load(client, bytes, collection, placement, progress).await;
     }
     if is_missing(client, collection).await? {
-        file = seekable(&std::mem::take(&mut first), file)?;
-        let columns = columns(file.try_clone()?, format, &mapping).with_context(cannot)?;
+        let file = input.repeatable()?;
+        let columns = columns(file.clone(), format, &mapping).with_context(cannot)?;
         progress.check()?;
         mapping.create_table(client, collection, columns).await?;
-        file.rewind()?;
+        input = Input::Repeatable(file);
     }
     if format == FileFormat::Parquet {
-        return parquet(client, file, collection, &mapping, progress).await;
+        return parquet(client, input.repeatable()?, collection, &mapping, progress).await;
     }
-    let mut lines = lines(Cursor::new(first).chain(file))
-        .map_err(plain)
-        .with_context(cannot)?;
+    let mut lines = lines(input.reader()).map_err(plain).with_context(cannot)?;
     lines.notation = mapping.notation.clone();
     match format {
         FileFormat::Csv => csv::load(client, lines, b',', collection, &mapping, progress).await,
@@ -162,4 +206,21 @@ pub async fn file(
 /// Converts a failure in a file's content to an error without the SQLSTATE.
 pub fn plain(failure: Failure) -> anyhow::Error {
     anyhow!("{}", failure.message())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_of_a_pipe_is_encrypted() {
+        let dir = nodedb_testing::TempDir::new("import-copy");
+        let (path, text) = (dir.0.join("copy"), "a marked secret\n".repeat(10_000));
+        let copy = encrypted_copy(text.as_bytes(), File::create_new(&path).unwrap()).unwrap();
+        assert_eq!(io::read_to_string(copy.clone()).unwrap(), text);
+        assert_eq!(io::read_to_string(copy).unwrap(), text);
+        let on_disk = std::fs::read(&path).unwrap();
+        assert_eq!(on_disk.len(), text.len());
+        assert!(!String::from_utf8_lossy(&on_disk).contains("marked"));
+    }
 }
