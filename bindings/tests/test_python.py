@@ -401,6 +401,10 @@ except nodedb.InternalError as error:
             self.assertEqual(raised.exception.sqlstate, sqlstate)
         with nodedb.connect(data, passphrase="open sesame") as db:
             self.assertEqual(db.execute("SELECT word FROM t").fetchone(), (mark,))
+            nodedb.connect(data, passphrase="open sesame").close()
+            with self.assertRaises(nodedb.Error) as raised:
+                nodedb.connect(data, passphrase="open barley")
+            self.assertEqual(raised.exception.sqlstate, "28P01")
 
     def test_a_directory_that_is_renamed_while_it_is_open(self):
         data = folder() / "data"

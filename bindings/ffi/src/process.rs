@@ -38,11 +38,37 @@ struct Running {
     node: EmbeddedNode,
     /// Kept open, so that no other directory gets its inode number.
     directory: Option<File>,
+    /// It is not among the `settings`, so that it is erased.
+    passphrase: Option<Secret>,
     settings: BTreeMap<String, String>,
     connections: usize,
 }
 
+/// The option with the passphrase.
+const PASSPHRASE: &str = "passphrase";
+
+fn secret(passphrase: String) -> Result<Secret> {
+    Secret::passphrase(passphrase.into_bytes())
+}
+
 impl Running {
+    /// Fails with 28P01 for another passphrase than the node's, and with 55006 for any other difference.
+    fn check_same(&self, settings: &BTreeMap<String, String>) -> Result<()> {
+        for (name, value) in settings {
+            if let Some(own) = self.passphrase.as_ref().filter(|_| name == PASSPHRASE) {
+                if secret(value.clone())? != *own {
+                    let message = "the passphrase does not open the data directory";
+                    return Err(Failure::new(SqlState::InvalidPassword, message));
+                }
+            } else if self.settings.get(name) != Some(value) {
+                let message =
+                    format!("the data directory is open with another value of \"{name}\"");
+                return Err(Failure::new(SqlState::ObjectInUse, message));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether `path` still names the directory that the node has opened.
     fn is_at(&self, path: &Path) -> bool {
         let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
@@ -149,10 +175,12 @@ impl Lease {
                     node.stop()?;
                     return Err(replaced());
                 }
+                let mut settings = settings.clone();
                 let open = Running {
                     node,
+                    passphrase: settings.remove(PASSPHRASE).map(secret).transpose()?,
                     directory: File::open(&path).ok(),
-                    settings: settings.clone(),
+                    settings,
                     connections: 0,
                 };
                 nodes.insert(path.clone(), open);
@@ -160,12 +188,7 @@ impl Lease {
             }
         };
         let open = nodes.get_mut(&path).expect("it was found or inserted");
-        let mut given = settings.iter();
-        if let Some((name, _)) = given.find(|(name, value)| open.settings.get(*name) != Some(value))
-        {
-            let message = format!("the data directory is open with another value of \"{name}\"");
-            return Err(Failure::new(SqlState::ObjectInUse, message));
-        }
+        open.check_same(settings)?;
         open.connections += 1;
         self.node = Some(path);
         Ok((open.node.pass().to_owned(), Arc::new(open.node.dialer())))
@@ -217,9 +240,10 @@ fn configured(settings: &BTreeMap<String, String>) -> Result<Config> {
     let mut config = Config::default();
     for (name, value) in settings {
         // It is no setting of the server, where it would show in the process's arguments (K3).
-        if name == "passphrase" {
-            let secret = Secret::passphrase(value.clone().into_bytes())?;
-            config.set_key(KeySource::Given(secret)).map_err(invalid)?;
+        if name == PASSPHRASE {
+            config
+                .set_key(KeySource::Given(secret(value.clone())?))
+                .map_err(invalid)?;
             continue;
         }
         if !EMBEDDED_SETTINGS.contains(&name.as_str()) {
