@@ -1,7 +1,8 @@
 //! `ndb mcp`: the Model Context Protocol over standard input and output, with one message on each line.
 //!
 //! The server answers the messages, in their order. This command passes them over the native protocol, and cancels
-//! requests. Standard output gets only replies. The session of its connection runs no statement that a user's object could capture (S3).
+//! requests. Standard output gets only replies.
+//! The command itself names no function or operator that a user could replace with their own (S3).
 //!
 //! With `--fork` all messages go to a [temporary fork](crate::fork::temporary). If that is gone, they fail.
 

@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError};
 
 use super::{DirectoryKey, KeyFile, KeySource};
 
-/// Rotates the master key of a node when its source has a new one. Dropping it ends the thread.
+/// Rotates the master key of a node when its key source has a new one. Dropping it ends the thread.
 pub(crate) struct KeyReloader {
     task: Arc<Task>,
     /// `None` until the first reload. One request can wait, and stands for all later ones.

@@ -56,7 +56,7 @@ impl Secret {
         Ok(Secret::Passphrase(text))
     }
 
-    /// The master keys. A passphrase has none that outlasts a rotation.
+    /// The master keys. Empty for a passphrase.
     pub(crate) fn keys(&self) -> &[Key] {
         match self {
             Secret::Keys(keys) => keys,
