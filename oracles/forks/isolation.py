@@ -146,7 +146,10 @@ def tablespaces(trial):
         before = lake.files()
         assert before
         lake.proxy.requests.clear()
+        warnings = []
+        source.add_notice_handler(lambda notice, warnings=warnings: warnings.append(notice.message_primary))
         fork = trial.connect(create(source, "reckless").url)
+        assert any("cannot read the cold tables" in own for own in warnings) == in_bucket, warnings
         assert in_bucket or total(fork, "dropped") == TOTAL
         fork.execute("DROP TABLE dropped")
         export = Path(trial.write("export.parquet", "of the source"))

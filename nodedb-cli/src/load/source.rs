@@ -40,7 +40,7 @@ pub fn format_parser() -> impl TypedValueParser<Value = FileFormat> {
 
 /// The bytes to import.
 enum Input {
-    /// Those that were read already, and the file with the rest.
+    /// The bytes that were read already, and the file with the rest.
     Unread(Vec<u8>, File),
     Repeatable(Upload),
 }

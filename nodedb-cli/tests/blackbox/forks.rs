@@ -439,6 +439,36 @@ async fn until_admits(url: &str, user: &str, password: &str) {
 }
 
 #[tokio::test]
+async fn a_revocation_warns_of_forks() {
+    let folder = Folder::new("fork-warnings");
+    let server = start(folder.path(), &port_range(), &[]);
+    let url = format!("postgres://test@{}/nodedb", server.pg);
+    let (client, mut connection) = tokio_postgres::connect(&url, NoTls).await.expect("a login");
+    let statements = tokio::spawn(async move {
+        for sql in [
+            "CREATE USER ada PASSWORD 'a'",
+            "ALTER ROLE ada PASSWORD 'b'",
+            "CREATE TOKEN t FOR ada VALID FOR '1 day'",
+            "CREATE FORK f",
+            "ALTER ROLE ada CREATEDB",
+            "DROP ROLE IF EXISTS nobody",
+            "ALTER ROLE ada PASSWORD 'c'",
+            "DROP TOKEN t FOR ada",
+            "ALTER ROLE ada NOLOGIN",
+            "DROP ROLE ada",
+        ] {
+            client.batch_execute(sql).await.expect(sql);
+        }
+    });
+    let mut notices = String::new();
+    while let Some(message) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
+        notices += &format!("{message:?}");
+    }
+    statements.await.expect("they succeed");
+    assert_eq!(notices.matches("forks may still").count(), 4, "{notices}");
+}
+
+#[tokio::test]
 async fn revoked_superusers_cannot_log_in() {
     let folder = Folder::new("fork-revoked");
     let [data, archive] = ["data", "archive"].map(|name| folder.path().join(name));

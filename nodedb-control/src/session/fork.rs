@@ -6,6 +6,7 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::function::add_in;
 use nodedb_sql::name;
 use nodedb_sql::statement::fork::{Action, ForkStatement};
+use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::snapshot::CREATE_FORK;
 use nodedb_transaction::node::forks::{AsOf, Change, MEMBER_VALIDITY_US_MAX, Request};
 use nodedb_transaction::write::audit::By;
@@ -35,9 +36,13 @@ pub(super) fn columns(statement: &ForkStatement) -> Option<Arc<[ResultColumn]>> 
 pub(super) async fn run(
     statement: &ForkStatement,
     who: Arc<Authority>,
+    catalog: Arc<Snapshot>,
     by: By,
 ) -> Result<Execution> {
     let (context, tag) = (&by.context, statement.tag());
+    let warnings = Vec::from_iter(cold_warning(&catalog));
+    // A copy may take long.
+    drop(catalog);
     if !who.is_superuser && !who.has_role(CREATE_FORK) {
         let message =
             format!("must be superuser or have privileges of pg_create_fork to run {tag}");
@@ -78,7 +83,16 @@ pub(super) async fn run(
         Value::Bool(copied.is_cloned),
     ];
     let batches = rows(&columns, vec![values])?;
-    Ok(Execution::ready(columns, Tag::Plain(tag), batches))
+    Ok(Execution::ready(columns, Tag::Plain(tag), batches).with_notices(warnings))
+}
+
+/// Returns a warning if the session's database has cold tables in a bucket, which a fork cannot use (F3).
+fn cold_warning(catalog: &Snapshot) -> Option<Failure> {
+    let is_bucket = !catalog.tablespace()?.location.starts_with("file://");
+    let message =
+        "the fork cannot read the cold tables of this database, because they are in a bucket";
+    (is_bucket && catalog.all_collections().any(|table| table.is_cold()))
+        .then(|| Failure::new(SqlState::Warning, message))
 }
 
 /// Fails with 42602 unless the name is safe as a part of a path.

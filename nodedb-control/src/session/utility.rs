@@ -335,7 +335,7 @@ impl Session {
                 self.check_alone(statement.tag())?;
                 self.check_leading(statement.tag())?;
                 let by = By::new(self.statement_context([].into(), deadline), self.activity());
-                Box::pin(fork::run(statement, self.who(), by)).await
+                Box::pin(fork::run(statement, self.who(), self.catalog(), by)).await
             }
             Maintenance::RefreshIceberg => schema::refresh_iceberg(self, deadline).await,
             Maintenance::ResumeJobs => self.resume_jobs(deadline).await,

@@ -32,7 +32,7 @@ use crate::planted;
 pub(super) struct Reserved {
     pub change: Change,
     pub cancelled: Arc<AtomicBool>,
-    /// Those of the `DROP FORK` statements that wait for the end of a creation. Nothing is ever sent.
+    /// One sender for each `DROP FORK` that waits for the end of a creation. Nothing is ever sent.
     pub droppers: Vec<oneshot::Sender<()>>,
 }
 
