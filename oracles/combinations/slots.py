@@ -51,7 +51,8 @@ class Slots:
             columns.setdefault((schema, table), []).append(column)
         query = lambda table, names: f"SELECT {', '.join(map(quote, names))} FROM ONLY {'.'.join(map(quote, table))}"
         return {
-            table: [dict(zip(names, row)) for row in self._must(query(table, names))] for table, names in columns.items()
+            table: [dict(zip(names, row)) for row in self._must(query(table, names))]
+            for table, names in columns.items()
         }
 
     def skip(self):
