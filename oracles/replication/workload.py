@@ -116,6 +116,8 @@ def shared_types(source, others, is_binary):
         for name, texts in (VALUES | SHARED_NAMES).items():
             spelled = '"char"' if name == "char" else name
             values = [f"{psycopg.sql.quote(text.replace(*NEGATIVE_ZERO))}::{spelled}" for text in texts]
+            # PostgreSQL cannot read its own binary form of an empty int2vector or oidvector.
+            values = [value for value in values if not (is_binary and value in ("''::int2vector", "''::oidvector"))]
             values = [value for value in values if not refusal(connections[0], f"SELECT {value}")]
             if not values or is_binary and name.startswith(TEXT_ONLY) or not is_stored(spelled):
                 continue
