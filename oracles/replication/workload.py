@@ -102,6 +102,13 @@ def create(source, *others, is_binary=False):
     return Workload(typed)
 
 
+def is_received(connection, value):
+    """Whether PostgreSQL reads its own binary form of a value. It refuses that of an empty tsquery or int2vector."""
+    run = connection.pgconn.exec_params
+    sent = run(f"SELECT {value}".encode(), [], result_format=1)
+    return not sent.error_message and not run(b"SELECT $1", [sent.get_value(0, 0)], [sent.ftype(0)], [1]).error_message
+
+
 def shared_types(source, others, is_binary):
     """Yields the types that all servers can store, alone and in arrays, with the values that the source accepts."""
     with contextlib.ExitStack() as stack:
@@ -116,9 +123,8 @@ def shared_types(source, others, is_binary):
         for name, texts in (VALUES | SHARED_NAMES).items():
             spelled = '"char"' if name == "char" else name
             values = [f"{psycopg.sql.quote(text.replace(*NEGATIVE_ZERO))}::{spelled}" for text in texts]
-            # PostgreSQL cannot read its own binary form of an empty int2vector or oidvector.
-            values = [value for value in values if not (is_binary and value in ("''::int2vector", "''::oidvector"))]
             values = [value for value in values if not refusal(connections[0], f"SELECT {value}")]
+            values = [value for value in values if not is_binary or is_received(connections[0], value)]
             if not values or is_binary and name.startswith(TEXT_ONLY) or not is_stored(spelled):
                 continue
             yield spelled, values
