@@ -56,7 +56,7 @@ pub async fn finish(source_url: &str, url: Option<&str>) -> Result<Exit> {
     for table in &others {
         fill_if_empty(*table, &source, &target).await?;
     }
-    // No subscription tells of writes to these tables, so they are compared as they are now.
+    // The subscription does not report writes to these tables, so they are compared in a new snapshot.
     source.ask("COMMIT").await?;
     source.begin().await?;
     refuse_differences(&differing(&others, &source, &target).await?)?;
