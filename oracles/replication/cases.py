@@ -1,7 +1,10 @@
 """Small cases that a random workload does not reach: schema changes inside a commit, tables that differ between both
 sides, and races of the first copy. PostgreSQL on both sides passes each of them."""
 
+import contextlib
 import dataclasses
+
+import psycopg
 
 from buckets.trial import wait
 
@@ -37,6 +40,50 @@ CASES = {
         KEYED,
         VIA_ROOT,
         query="TABLE t UNION ALL TABLE low",
+        local_query="TABLE t",
+    ),
+    "written after it is detached": Case(
+        PARTITIONED,
+        "ALTER TABLE t DETACH PARTITION low; INSERT INTO low VALUES (500, 'private'); ALTER TABLE low ADD w int",
+        KEYED,
+        VIA_ROOT,
+        query="TABLE t UNION ALL SELECT id, v FROM low WHERE id < 500",
+        local_query="TABLE t",
+    ),
+    "detached and truncated": Case(
+        PARTITIONED, "INSERT INTO t VALUES (0, 'last'); ALTER TABLE t DETACH PARTITION low; TRUNCATE t", KEYED, VIA_ROOT
+    ),
+    "truncated and detached": Case(
+        PARTITIONED,
+        "TRUNCATE t; INSERT INTO t VALUES (0, 'last'); ALTER TABLE t DETACH PARTITION low; ALTER TABLE low RENAME v TO w",
+        KEYED,
+        VIA_ROOT,
+        query="TABLE low",
+        local_query="TABLE t",
+    ),
+    "written after a swap": Case(
+        f"{KEYED}; CREATE TABLE u (LIKE t INCLUDING ALL)",
+        f"{SWAP}; INSERT INTO t VALUES (0, 'new')",
+        query="TABLE t UNION ALL TABLE old",
+        local_query="TABLE t",
+    ),
+    "staged and swapped": Case(
+        f"{KEYED}; CREATE TABLE u (LIKE t INCLUDING ALL)",
+        f"TRUNCATE u; INSERT INTO u VALUES (0, 'new'); {SWAP}",
+        query="SELECT 'u', * FROM t UNION ALL SELECT 't', * FROM old",
+        local_query="SELECT 'u', * FROM u UNION ALL SELECT 't', * FROM t",
+    ),
+    "written after a column is dropped": Case(
+        KEYLESS,
+        "ALTER TABLE t DROP v; INSERT INTO t VALUES (0)",
+        local_write="ALTER TABLE t DROP v",
+        query="TABLE t",
+    ),
+    "written after it is withdrawn": Case(
+        KEYED,
+        "ALTER PUBLICATION p DROP TABLE t; INSERT INTO t VALUES (0, 'private')",
+        published="TABLE t, marks",
+        query="SELECT * FROM t WHERE id > 0",
         local_query="TABLE t",
     ),
     "dropped and truncated": Case(
@@ -119,12 +166,32 @@ def run(name, case, publisher, subscriber):
     publisher.sql("DROP PUBLICATION p")
 
 
+# Commits whose writes to one table would need two names.
+UNREPLICABLE = [
+    (f"{KEYED}; CREATE TABLE u (LIKE t)", f"INSERT INTO u TABLE t; {SWAP}; INSERT INTO t VALUES (0, 'x')"),
+    (KEYED, "DELETE FROM t WHERE id = 1; ALTER TABLE t RENAME TO old; DELETE FROM old; CREATE TABLE t (LIKE old)"),
+    (PARTITIONED, "UPDATE t SET v = 'x'; ALTER TABLE t DETACH PARTITION low; DELETE FROM low"),
+]
+
+
+def refuse(schema, commit, node):
+    node.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public", MARKS, schema, FILL)
+    node.sql(f"CREATE PUBLICATION p FOR {VIA_ROOT}", "SELECT pg_create_logical_replication_slot('r', 'pgoutput')")
+    with contextlib.suppress(psycopg.errors.FeatureNotSupported):
+        node.sql(commit)
+        raise AssertionError(f"accepted: {commit}")
+    assert node.sql("SELECT count(*) FROM t WHERE v = 'v' || id") == [(20,)], commit
+    node.sql("SELECT pg_drop_replication_slot('r')", commit, "DROP PUBLICATION p")
+
+
 def cases(trial):
     """Each case in both directions."""
     servers = [trial.postgres(), trial.node()]
     for name, case in CASES.items():
         run(name, case, *servers)
         run(name, case, *reversed(servers))
+    for schema, commit in UNREPLICABLE:
+        refuse(schema, commit, servers[1])
 
 
 INDEX = """

@@ -59,6 +59,7 @@ impl Definition {
             | Change::Stream(_)
             | Change::StartEvents(_)
             | Change::StopEvents(_)
+            | Change::Written(_)
             | Change::MakeHiddenIndex(_) => return None,
             Change::ChangeCollection(table) => Definition::Table(table.id),
             Change::DropCollection(id) => Definition::Table(*id),

@@ -102,6 +102,7 @@ pub(crate) async fn after_statement(ddl: &DdlContext, before: &Snapshot) -> Resu
     }
     let version =
         |catalog: &Snapshot, table: &Option<Arc<Collection>>| recorded(catalog, table.as_ref()?);
+    let mut tables = BTreeMap::new();
     for (id, (old, new)) in changed_tables(ddl, before) {
         let earlier = version(before, &old);
         if let Some(new) = new.as_ref().filter(|own| after.is_replicated(own))
@@ -110,7 +111,7 @@ pub(crate) async fn after_statement(ddl: &DdlContext, before: &Snapshot) -> Resu
             everywhere(ddl.worker(), &emit_step(new.id, after.retention_of(new.id))).await?;
         }
         if earlier != version(&after, &new) {
-            write(ddl, id, Record::Table(earlier.map(Arc::new))).await?;
+            tables.insert(id, earlier);
         }
     }
     let mut publications = BTreeMap::new();
@@ -121,6 +122,16 @@ pub(crate) async fn after_statement(ddl: &DdlContext, before: &Snapshot) -> Resu
             let old = before.all_publications().find(|old| old.id == own.id);
             publications.insert(own.id, old.cloned());
         }
+    }
+    for written in ddl.command.transaction.newly_written(before) {
+        let mut ids = written.lineage.iter().map(|own| own.first_id());
+        if !publications.is_empty() || ids.any(|id| tables.contains_key(&id)) {
+            write(ddl, written.lineage[0].first_id(), Record::Written).await?;
+            ddl.note(Change::Written(written));
+        }
+    }
+    for (id, old) in tables {
+        write(ddl, id, Record::Table(old.map(Arc::new))).await?;
     }
     for (id, old) in publications {
         write(ddl, id, Record::Publication(old)).await?;

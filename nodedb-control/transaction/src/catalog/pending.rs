@@ -19,6 +19,7 @@ use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Index, IndexId, 
 
 use super::Catalogs;
 use super::object::Object;
+use super::replication_history::Written;
 use super::sequence::Values;
 use super::snapshot::NodeSequence;
 use super::stream_history::{self, PendingEvent};
@@ -57,6 +58,8 @@ pub enum Change {
     StartEvents(SchemaStep),
     /// Records that a detached partition need not emit events for the streams of its former parent.
     StopEvents(CollectionId),
+    /// Records that a table was written before this statement, which changes how replication slots send it.
+    Written(Written),
     /// Replaces the text of a change stream's filter.
     ChangeStream(Arc<Stream>),
     MakeIndex(Arc<Index>),
@@ -102,6 +105,7 @@ impl Change {
             | Change::MakeHiddenIndex(_)
             | Change::StartEvents(_)
             | Change::StopEvents(_)
+            | Change::Written(_)
             | Change::FillCollection(_) => to,
             Change::KeepRows(id, since) => to.with_filled(&[*id], *since),
             Change::DropHidden(id) => to.without_filled(*id),
@@ -352,6 +356,15 @@ impl Pending {
             }
         }
         events
+    }
+
+    pub(crate) fn written(&self) -> Vec<Written> {
+        let changes = self.changes.borrow();
+        let all = changes.iter().filter_map(|(_, change)| match change {
+            Change::Written(own) => Some(own.clone()),
+            _ => None,
+        });
+        all.collect()
     }
 
     /// Whether this transaction's uncommitted DDL could restrict access to rows, by altering privileges, row policies,

@@ -82,6 +82,25 @@ impl Version {
     }
 }
 
+/// A table that a transaction has written.
+#[derive(Clone, Debug)]
+pub struct Written {
+    /// The table as it was at the writes, and then the partitioned tables above it.
+    pub lineage: Vec<Arc<Collection>>,
+    /// The number of the transaction's row writes, up to the last of these.
+    pub writes: u64,
+}
+
+/// Returns the first id of the table of which `table` is a partition.
+pub fn parent(table: &Collection) -> Option<CollectionId> {
+    Some(table.properties.partition.as_ref()?.parent)
+}
+
+/// Whether a table has left its parent between two definitions.
+pub fn is_detached(then: &Collection, now: &Collection) -> bool {
+    parent(then).is_some() && parent(then) != parent(now)
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Truncation {
     pub cascades: bool,
@@ -95,6 +114,8 @@ pub enum Record {
     Table(Option<Arc<Version>>),
     /// The statement has emptied the table. A [`Record::Table`] follows, because that gives it another collection.
     Truncated(Truncation),
+    /// The transaction has written the table before the statement, which changes it, a table above it or a publication.
+    Written,
     /// The publication before the statement. `None` if it did not exist.
     Publication(Option<Arc<Publication>>),
 }
@@ -111,6 +132,7 @@ impl Record {
                 ("table", json!([own.schema.0, own.identity, own.unique]))
             }
             Record::Truncated(own) => ("truncated", json!([own.cascades, own.restarts_identity])),
+            Record::Written => ("written", Json::Null),
             Record::Publication(None) => ("publication", Json::Null),
             Record::Publication(Some(own)) => {
                 let row = Object::Publication(own.clone()).row(of)?;
@@ -153,6 +175,7 @@ impl Record {
                 cascades: details[0] == true,
                 restarts_identity: details[1] == true,
             }),
+            ("written", _) => Record::Written,
             ("publication", Json::Null) => Record::Publication(None),
             ("publication", details) => {
                 let name = details[0].as_str().ok_or_else(bad)?;
@@ -209,6 +232,7 @@ mod tests {
             Record::Table(None),
             Record::Table(version),
             Record::Truncated(truncation),
+            Record::Written,
             Record::Publication(None),
             Record::Publication(Some(Arc::new(publication))),
         ] {

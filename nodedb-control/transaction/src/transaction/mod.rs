@@ -25,6 +25,7 @@ mod preemption;
 pub mod read_set;
 mod refreshed;
 mod replay;
+mod replicated;
 pub mod routine_calls;
 pub mod sequence_calls;
 mod shards;
@@ -409,13 +410,13 @@ impl Transaction {
         shards.command_max = self.last.get();
     }
 
-    /// Records that the transaction is about to write rows of this shard.
-    pub(super) fn write(&self, shard: ShardId) {
+    /// Records that the transaction is about to write rows of `collection` on this shard.
+    pub(super) fn write(&self, collection: CollectionId, shard: ShardId) {
         self.enter(shard);
         self.take_pinned();
         let mut shards = self.shards.borrow_mut();
         shards.written.insert(shard);
-        shards.writes += 1;
+        shards.count_write(collection);
     }
 
     pub fn savepoint(&self, name: String) {
@@ -570,6 +571,9 @@ impl Transaction {
                 return Ok(());
             }
             let ready = async {
+                if !self.schema.is_empty() {
+                    self.check_replicable()?;
+                }
                 if !self.deferred.is_empty() {
                     Box::pin(deferred::check_all(context, self)).await?;
                 }

@@ -1,12 +1,12 @@
 //! The shards on which a transaction has locked or written rows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_expr::catalog::environment::Environment;
-use nodedb_types::{ShardId, key};
+use nodedb_types::{CollectionId, ShardId, key};
 
 use super::Transaction;
 use super::pinned::PinnedRows;
@@ -25,10 +25,31 @@ pub(super) struct Shards {
     pub written: BTreeSet<ShardId>,
     /// The number of row writes. A row can count more than once.
     pub writes: u64,
+    /// The collection of the last write.
+    last_collection: Option<CollectionId>,
+    /// What `writes` was after the last write to each of the other collections.
+    earlier_collections: BTreeMap<CollectionId, u64>,
     /// No statement with a higher number has locked or written a row.
     pub command_max: CommandNumber,
     /// Some of the rows that the transaction has locked on these shards.
     pub pinned: PinnedRows,
+}
+
+impl Shards {
+    pub fn count_write(&mut self, collection: CollectionId) {
+        let last = self.last_collection.replace(collection);
+        if let Some(last) = last.filter(|last| *last != collection) {
+            self.earlier_collections.insert(last, self.writes);
+        }
+        self.writes += 1;
+    }
+
+    /// Returns each collection that was written, with what `writes` was after its last write.
+    pub fn collections(&self) -> BTreeMap<CollectionId, u64> {
+        let mut all = self.earlier_collections.clone();
+        all.extend(self.last_collection.map(|id| (id, self.writes)));
+        all
+    }
 }
 
 impl Transaction {

@@ -253,6 +253,7 @@ fn object(change: &Change, before: &Snapshot) -> Option<String> {
         | Change::DropFeed(_)
         | Change::StartEvents(_)
         | Change::StopEvents(_)
+        | Change::Written(_)
         | Change::ChangeStream(_)
         | Change::MakeHidden(_)
         | Change::MakeHiddenIndex(_)

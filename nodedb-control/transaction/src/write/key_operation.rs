@@ -179,9 +179,9 @@ async fn attempt(
     let dispatcher = &context.worker.dispatcher;
     let statement = &context.within_statement();
     // The operations on one key are on one core, where they keep their order.
-    operations
-        .iter()
-        .for_each(|operation| command.transaction.write(operation.shard));
+    for collection in on.collections.iter() {
+        (operations.iter()).for_each(|own| command.transaction.write(*collection, own.shard));
+    }
     let pace = Pace::for_locking(operations.len());
     let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
     let all = parts.run(pace, async |core, part| {

@@ -426,7 +426,7 @@ impl Load {
                 // The next request will have about as many.
                 let next = RowList::with_room_of(rows);
                 shards.push((id, std::mem::replace(rows, next)));
-                self.command.transaction.write(id);
+                (self.command.transaction).write(self.targets[target].collection, id);
             }
             if shards.is_empty() {
                 continue;

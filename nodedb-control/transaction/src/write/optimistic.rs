@@ -104,7 +104,7 @@ pub(super) async fn attempt(
     locked.for_each(|row| transaction.enter(row.shard));
     constraints
         .written_shards(rows)
-        .for_each(|shard| transaction.write(shard));
+        .for_each(|shard| transaction.write(table.id, shard));
     for (core, ops) in requests(context, transaction.id, table, rows.to_vec(), constraints) {
         let then = AfterSteps::Continue;
         readers.push(

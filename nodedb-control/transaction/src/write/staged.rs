@@ -224,7 +224,7 @@ async fn keyed(
         reads.note_keys(target.collection.id, read);
     }
     rows.iter()
-        .for_each(|row| command.transaction.write(row.shard));
+        .for_each(|row| command.transaction.write(target.collection.id, row.shard));
     let is_plain = !command.transaction.sorts_locks.get();
     let core = dispatcher.single_core(&rows);
     let Some(core) = core.filter(|_| is_plain && bytes <= threshold(STAGE_CHUNK_BYTES_MAX, 128))
@@ -388,9 +388,9 @@ async fn write_system_part(
 ) -> Result<u64> {
     let dispatcher = &context.worker.dispatcher;
     let shard = rows.first().map_or(ShardId::CATALOG, |row| row.shard);
-    command.transaction.write(shard);
+    command.transaction.write(collection, shard);
     rows.iter()
-        .for_each(|row| command.transaction.write(row.shard));
+        .for_each(|row| command.transaction.write(collection, row.shard));
     let mut transaction_ref = TransactionRef::clone(&command.transaction_ref);
     transaction_ref.keeps_snapshot = false;
     let statement = context.worker.statement(
@@ -441,7 +441,7 @@ async fn send_staged(
     let changes = |row: &StagedRow| row.expected != Expected::Absent;
     let pace = pace(command, rows.len(), rows.iter().any(changes));
     rows.iter()
-        .for_each(|row| command.transaction.write(row.shard));
+        .for_each(|row| command.transaction.write(target.collection.id, row.shard));
     let mut parts = dispatcher.scatter(rows);
     if command.transaction.sorts_locks.get() {
         parts.sort_by(|a, b| a.key.cmp(&b.key));

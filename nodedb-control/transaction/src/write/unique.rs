@@ -303,7 +303,7 @@ pub(super) async fn put_returning(
     let statement = &context.within_statement();
     writes
         .iter()
-        .for_each(|write| command.transaction.write(write.shard));
+        .for_each(|write| command.transaction.write(collection, write.shard));
     let parts = dispatcher.scatter(writes);
     let all = parts.run(Pace::Parallel, async |core, rows| {
         let mut batches = Vec::new();

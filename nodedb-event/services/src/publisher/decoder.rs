@@ -99,47 +99,42 @@ impl Routes {
             let selection = plugin.select(all, &timeline.catalog, &lineage)?;
             Some(Route::new(source.clone(), lineage, selection))
         };
-        let (mut truncated, mut truncation) = (Vec::new(), Truncation::default());
-        for (id, how) in &span.truncated {
-            let route = timeline.definitions.tables.get(id).and_then(|version| {
-                let source = Source {
-                    version: version.clone(),
-                    age: 0,
-                    is_emptied: false,
-                };
-                within(&timeline.definitions, &source)
-            });
-            // As in PostgreSQL, a partition that is sent as its root has no message of its own.
-            let is_sent =
-                |own: &Route| own.named().first_id() == *id && own.sends(|all| all.truncate);
-            if let Some(route) = route.filter(is_sent) {
-                truncation.cascades |= how.cascades;
-                truncation.restarts_identity |= how.restarts_identity;
-                truncated.push(route);
-            }
-        }
         // A commit may write a table, and then drop it, detach it or take it out of the publication.
         let route = |source: &Source| {
-            let earlier = span.earlier.as_ref().and_then(|all| {
-                let before = all.tables.get(&source.version.table.first_id());
-                Some(within(all, source)?.with_earlier_rules(before.map(|own| &own.table)))
-            });
-            match (earlier, within(&timeline.definitions, source)) {
+            let later = within(&timeline.definitions, source);
+            let Some(then) = &source.earlier else {
+                return later;
+            };
+            let before = &then.definitions.tables[&source.version.table.first_id()];
+            let earlier = within(&then.definitions, source);
+            match (
+                earlier.map(|own| own.with_earlier_rules(&before.table)),
+                later,
+            ) {
+                (earlier, _) if then.is_rerouted => earlier,
                 (Some(earlier), Some(_)) if source.age > 0 => Some(earlier),
                 (Some(earlier), Some(later)) => Some(later.with_deletes_of(earlier)),
                 (earlier, later) => later.or(earlier),
             }
         };
+        let (mut truncated, mut truncation) = (Vec::new(), Truncation::default());
+        for (source, how) in &span.truncated {
+            // As in PostgreSQL, a partition that is sent as its root has no message of its own.
+            let is_sent = |own: &Route| {
+                own.named().first_id() == own.table().first_id() && own.sends(|all| all.truncate)
+            };
+            if let Some(route) = route(source).filter(is_sent) {
+                truncation.cascades |= how.cascades;
+                truncation.restarts_identity |= how.restarts_identity;
+                truncated.push(route);
+            }
+        }
         let mut all = Vec::from_iter(span.sources.iter().filter_map(route));
         let sent = BTreeSet::from_iter(truncated.iter().map(|own| own.named().first_id()));
-        let is_dropped = |own: &Route| {
-            !timeline
-                .definitions
-                .tables
-                .contains_key(&own.table().first_id())
-        };
         all.retain(|own| {
-            !(own.source.is_emptied || is_dropped(own)) || !sent.contains(&own.named().first_id())
+            let (named, earlier) = (own.named().first_id(), own.source.earlier.as_ref());
+            let is_emptied = earlier.is_some_and(|then| then.truncated.contains(&named));
+            !((own.source.is_emptied || is_emptied) && sent.contains(&named))
         });
         all.sort_by_key(|own| own.table().first_id());
         let indexes =
@@ -151,7 +146,7 @@ impl Routes {
             indexes,
             truncated,
             truncation,
-            is_one_commit: span.earlier.is_some(),
+            is_one_commit: span.is_one_commit,
         }
     }
 }

@@ -75,8 +75,8 @@ impl Route {
     }
 
     /// Marks the rules as those of `table`, which is the definition before the schema changes of a commit.
-    pub fn with_earlier_rules(mut self, table: Option<&Arc<Collection>>) -> Route {
-        let table = table.filter(|own| own.id == self.table().id).cloned();
+    pub fn with_earlier_rules(mut self, table: &Arc<Collection>) -> Route {
+        let table = (table.id == self.table().id).then(|| table.clone());
         (self.selection.rules.iter_mut()).for_each(|rule| rule.earlier.clone_from(&table));
         self
     }

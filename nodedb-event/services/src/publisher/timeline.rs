@@ -3,13 +3,15 @@
 //! It undoes the records of `sys.replication_history` from the present catalog, and then replays them. Schema changes
 //! divide time into *spans*: each is one commit with schema changes, or the commits between two such.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_expr::publication::Publication;
 use nodedb_transaction::catalog::Snapshot;
-use nodedb_transaction::catalog::replication_history::{Record, Truncation, Version};
+use nodedb_transaction::catalog::replication_history::{
+    Record, Truncation, Version, is_detached, parent,
+};
 use nodedb_transaction::catalog::stream_history::ANY_STREAM;
 use nodedb_transaction::catalog::system::{REPLICATION_HISTORY, integer};
 use nodedb_transaction::node::{Node, Worker};
@@ -44,9 +46,8 @@ pub struct Span {
     pub until: CommitTs,
     /// The collections that can have events.
     pub sources: Vec<Source>,
-    pub truncated: BTreeMap<CollectionId, Truncation>,
-    /// For a commit with schema changes, the definitions before it.
-    pub earlier: Option<Definitions>,
+    pub truncated: Vec<(Source, Truncation)>,
+    pub is_one_commit: bool,
 }
 
 /// A collection with the rows of a table.
@@ -57,6 +58,20 @@ pub struct Source {
     pub age: usize,
     /// Whether the commit has truncated the table after its writes to this collection.
     pub is_emptied: bool,
+    /// `None` if all writes came after the commit's changes of the table and the publications.
+    pub earlier: Option<Earlier>,
+}
+
+/// The state in which a commit with schema changes has first written a collection.
+#[derive(Clone)]
+pub struct Earlier {
+    /// The publications, the table, and the tables above it.
+    pub definitions: Definitions,
+    /// Whether one of these tables was then detached, or its name has passed to or from another table. Only this state then
+    /// says where the writes belong. A transaction that goes on writing the table cannot commit.
+    pub is_rerouted: bool,
+    /// Those of these tables that were truncated later.
+    pub truncated: BTreeSet<CollectionId>,
 }
 
 /// Returns a commit before which the published catalogs have all schema changes.
@@ -105,17 +120,14 @@ impl Definitions {
                 Record::Publication(self.publications.insert(object, own))
             }
             Record::Publication(None) => Record::Publication(self.publications.remove(&object)),
-            Record::Truncated(_) => record,
+            Record::Truncated(_) | Record::Written => record,
         }
     }
 
     /// Returns a table, and then the partitioned tables above it.
     pub fn lineage(&self, table: &Arc<Version>) -> Vec<Arc<Version>> {
-        let parent = |own: &Arc<Version>| {
-            let parent = own.table.properties.partition.as_ref()?.parent;
-            self.tables.get(&parent).cloned()
-        };
-        std::iter::successors(Some(table.clone()), parent).collect()
+        let above = |own: &Arc<Version>| self.tables.get(&parent(&own.table)?).cloned();
+        std::iter::successors(Some(table.clone()), above).collect()
     }
 }
 
@@ -169,64 +181,58 @@ impl Timeline {
         let mut span = Span {
             until: next,
             sources: Vec::new(),
-            truncated: BTreeMap::new(),
-            earlier: None,
+            truncated: Vec::new(),
+            is_one_commit: next == from,
         };
-        let mut first_names = BTreeMap::new();
-        if next == from {
-            (span.until, span.earlier) = (CommitTs(from.0 + 1), Some(self.definitions.clone()));
-            first_names = self.replay(from, &mut span);
+        let first = span.is_one_commit.then(|| self.definitions.clone());
+        let mut written = BTreeMap::new();
+        if span.is_one_commit {
+            span.until = CommitTs(from.0 + 1);
+            written = self.replay(from, &mut span);
         }
-        let present = self.definitions.tables.values().map(|version| Source {
-            version: version.clone(),
-            age: 0,
-            is_emptied: false,
-        });
-        span.sources.extend(present);
+        (span.sources).extend(self.definitions.tables.values().map(Source::present));
         span.sources
             .retain(|own| !own.version.table.is_partitioned());
-        if let Some(earlier) = &span.earlier {
-            for Source { version, .. } in &mut span.sources {
-                let id = version.table.first_id();
-                let before = earlier.tables.get(&id);
-                if let Some(before) = before.filter(|own| !Arc::ptr_eq(own, version)) {
-                    *version = spanning(before, version);
-                }
-                // If a name passes from one table to another, the writes have usually come before that.
-                let first = before.map(|own| &own.table.name).or(first_names.get(&id));
-                let is_of_other = |all: &Definitions, name: &RelationName| {
-                    (all.tables.iter()).any(|(other, own)| *other != id && own.table.name == *name)
-                };
-                if let Some(first) = first.filter(|first| **first != version.table.name)
-                    && (is_of_other(earlier, &version.table.name)
-                        || is_of_other(&self.definitions, first))
-                {
-                    Arc::make_mut(&mut Arc::make_mut(version).table).name = first.clone();
-                }
+        if let Some(first) = first {
+            for source in &mut span.sources {
+                source.earlier = written.remove(&source.version.table.id);
+            }
+            let truncated = span.truncated.iter_mut().map(|own| &mut own.0);
+            for source in span.sources.iter_mut().chain(truncated) {
+                source.reconcile(&first, &self.definitions);
             }
         }
         span
     }
 
-    /// Applies the changes of one commit, and adds the collections that it has replaced or dropped to `span`. Returns
-    /// the names with which it has created tables.
-    fn replay(
-        &mut self,
-        commit_ts: CommitTs,
-        span: &mut Span,
-    ) -> BTreeMap<CollectionId, RelationName> {
-        let mut created = BTreeMap::new();
+    /// Applies the changes of one commit, and adds the tables that it has truncated and the collections that it has replaced
+    /// or dropped to `span`. Returns the collections that it has written before a change.
+    fn replay(&mut self, commit_ts: CommitTs, span: &mut Span) -> BTreeMap<CollectionId, Earlier> {
+        let (mut written, mut truncated) = (BTreeMap::<_, Earlier>::new(), BTreeMap::new());
         // For each table: its earlier collections, and how many of them a `TRUNCATE` has followed.
         let mut replaced = BTreeMap::<CollectionId, (Vec<Arc<Version>>, usize)>::new();
         let count = self.changes.partition_point(|own| own.0 == commit_ts);
         for (_, object, record) in self.changes.drain(..count) {
             match self.definitions.exchange(object, record) {
+                Record::Written => {
+                    if let Some(own) = self.definitions.tables.get(&object) {
+                        let entry = written.entry(own.table.id);
+                        entry.or_insert_with(|| Earlier::of(&self.definitions, own));
+                    }
+                }
                 Record::Truncated(how) => {
                     let (earlier, emptied) = replaced.entry(object).or_default();
                     *emptied = earlier.len() + 1;
-                    let all = span.truncated.entry(object).or_default();
+                    for own in written.values_mut() {
+                        if own.definitions.tables.contains_key(&object) {
+                            own.truncated.insert(object);
+                        }
+                    }
+                    let (all, then): &mut (Truncation, _) = truncated.entry(object).or_default();
                     all.cascades |= how.cascades;
                     all.restarts_identity |= how.restarts_identity;
+                    let table = self.definitions.tables.get(&object);
+                    *then = table.map(|own| Earlier::of(&self.definitions, own));
                 }
                 Record::Table(Some(old)) => {
                     let new = self.definitions.tables.get(&object);
@@ -234,12 +240,12 @@ impl Timeline {
                         replaced.entry(object).or_default().0.push(old);
                     }
                 }
-                Record::Table(None) => {
-                    let new = self.definitions.tables.get(&object);
-                    created.extend(new.map(|own| (object, own.table.name.clone())));
-                }
-                Record::Publication(_) => {}
+                Record::Table(None) | Record::Publication(_) => {}
             }
+        }
+        for (object, (how, earlier)) in truncated {
+            let source = self.definitions.tables.get(&object).map(Source::present);
+            (span.truncated).extend(source.map(|own| (Source { earlier, ..own }, how)));
         }
         for (object, (earlier, emptied)) in replaced {
             let last = self.definitions.tables.get(&object);
@@ -250,15 +256,65 @@ impl Timeline {
                         version: last.map_or_else(|| old.clone(), |last| renamed(old, last)),
                         age: earlier.len() - at,
                         is_emptied: at < emptied,
+                        earlier: None,
                     });
                 }
             }
         }
-        created
+        written
     }
 }
 
-/// Returns the definition for the changes of a commit that has altered the table. They may have come before or after that.
+impl Earlier {
+    fn of(all: &Definitions, table: &Arc<Version>) -> Earlier {
+        let lineage = all.lineage(table).into_iter();
+        Earlier {
+            definitions: Definitions {
+                tables: lineage.map(|own| (own.table.first_id(), own)).collect(),
+                publications: all.publications.clone(),
+            },
+            is_rerouted: false,
+            truncated: BTreeSet::new(),
+        }
+    }
+}
+
+impl Source {
+    fn present(version: &Arc<Version>) -> Source {
+        Source {
+            version: version.clone(),
+            age: 0,
+            is_emptied: false,
+            earlier: None,
+        }
+    }
+
+    /// Makes `version` fit the writes that came before a change. The commit has led from `first` to `last`.
+    fn reconcile(&mut self, first: &Definitions, last: &Definitions) {
+        let Some(earlier) = &mut self.earlier else {
+            return;
+        };
+        let then = &earlier.definitions.tables;
+        earlier.is_rerouted = then.iter().any(|(id, then)| {
+            let is_of_other = |all: &Definitions, name: &RelationName| {
+                (all.tables.iter()).any(|(other, own)| other != id && own.table.name == *name)
+            };
+            last.tables.get(id).is_some_and(|now| {
+                let (then, now) = (&then.table, &now.table);
+                let name_passes = now.name != then.name
+                    && (is_of_other(first, &now.name) || is_of_other(last, &then.name));
+                name_passes || is_detached(then, now)
+            })
+        });
+        let before = &then[&self.version.table.first_id()];
+        self.version = spanning(before, &self.version);
+        if earlier.is_rerouted {
+            self.version = renamed(&self.version, before);
+        }
+    }
+}
+
+/// Returns the definition for the changes of a commit that has written the table and then altered it. More may have followed.
 fn spanning(before: &Version, after: &Version) -> Arc<Version> {
     let mut both = after.clone();
     let table = Arc::make_mut(&mut both.table);
@@ -276,11 +332,11 @@ fn spanning(before: &Version, after: &Version) -> Arc<Version> {
     Arc::new(both)
 }
 
-/// Gives a replaced collection the names that its table has at the end of the commit. The publications then use those.
-fn renamed(old: &Version, last: &Version) -> Arc<Version> {
+/// Gives a definition the names that the table and its columns have in `other`. The publications then use those.
+fn renamed(old: &Version, other: &Version) -> Arc<Version> {
     let mut table = Collection::clone(&old.table);
-    table.name = last.table.name.clone();
-    for (column, new) in table.columns.iter_mut().zip(&last.table.columns) {
+    table.name = other.table.name.clone();
+    for (column, new) in table.columns.iter_mut().zip(&other.table.columns) {
         if !column.is_hidden && !new.is_hidden {
             column.name.clone_from(&new.name);
         }
