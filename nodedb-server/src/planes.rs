@@ -378,7 +378,11 @@ fn set_capacities(node: &Arc<nodedb_transaction::node::Node>, data_dir: &DataDir
     let row_ids = u64::from(manifest.extent_ids) * u64::from(manifest.extents);
     let _ = node.audit.row_ids.set(row_ids);
     let _ = node.space.data_dir.set(data_dir.path.clone());
-    space::divide_disk(node, |folder| temporary::space(folder).ok());
+    if crate::data_dir::fork::is_fork(&data_dir.path) {
+        space::divide_disk(node, |folder| temporary::space_of_fork(folder).ok());
+    } else {
+        space::divide_disk(node, |folder| temporary::space(folder).ok());
+    }
     node.ids.set_hurried(crate::planted::has_few_ids());
     node.footprints
         .measure_with(nodedb_data::index::empty_bytes);

@@ -10,7 +10,10 @@ use nodedb_executor::{TemporaryFiles, TemporaryFilesConfig};
 use nodedb_transaction::node::space::DiskSize;
 
 use crate::config::Config;
+use crate::data_dir::fork::is_fork;
+use crate::reserve;
 
+pub(crate) const FOLDER: &str = "spill";
 /// What is left to each core's log: twice what it takes until a checkpoint.
 const LOG_BYTES_PER_CORE: u64 = 128 << 20;
 
@@ -21,7 +24,7 @@ pub(crate) fn files(
     cores: u16,
     is_encrypted: bool,
 ) -> Result<Option<TemporaryFiles>> {
-    let directory = config.data_dir.join("spill");
+    let directory = config.data_dir.join(FOLDER);
     // An existing folder stays: on a full disk it could not be made again.
     match std::fs::create_dir(&directory) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => clear(&directory)?,
@@ -33,7 +36,11 @@ pub(crate) fn files(
         directory,
         bytes_max,
         free_bytes_min: share.min(u64::from(cores) * LOG_BYTES_PER_CORE),
-        free_bytes: |folder| Ok(space(folder)?.free),
+        free_bytes: if is_fork(&config.data_dir) {
+            |folder| Ok(space_of_fork(folder)?.free)
+        } else {
+            |folder| Ok(space(folder)?.free)
+        },
         is_encrypted,
     };
     Ok((bytes_max > 0).then(|| TemporaryFiles::new(files)))
@@ -48,7 +55,15 @@ pub(crate) fn space(folder: &Path) -> Result<DiskSize> {
     })
 }
 
-fn clear(folder: &Path) -> Result<()> {
+/// Like [`space`], without what forks leave to their source. So a statement in a fork fails before all forks are stopped (B2).
+pub(crate) fn space_of_fork(folder: &Path) -> Result<DiskSize> {
+    let mut size = space(folder)?;
+    size.free = size.free.saturating_sub(reserve::default_bytes(folder));
+    Ok(size)
+}
+
+/// Removes everything in a folder.
+pub(crate) fn clear(folder: &Path) -> Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {

@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import subprocess
+import types
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -24,10 +25,10 @@ from . import (
     versions,
     writes,
 )
-from .connection import GUEST, OWNER, SUPERUSER, Difference, literal
+from .connection import GUEST, OWNER, SUPERUSER, Connection, Difference, literal
 from .draw import Statement
 from .live import Subscriber
-from .node import ROLES, ConnectedServer
+from .node import PASSWORD, ROLES, ConnectedServer
 from .reprints import reprinted_dump
 from .statements import attempt
 
@@ -260,6 +261,15 @@ def same_after_restore(round_):
         fingerprint.check("after backup and restore", copy)
 
 
+def same_in_fork(round_):
+    source, fingerprint = round_.node.connection, round_.fingerprint()
+    [(url, *_)] = source.must("CREATE FORK trial")
+    fork = types.SimpleNamespace(connection=Connection(url.replace("//", f"//nodedb:{PASSWORD}@")))
+    fingerprint.check("in a fork", fork)
+    fork.connection.close()
+    source.must("DROP FORK trial")
+
+
 def same_after_kill(round_):
     node, fingerprint = round_.node, round_.fingerprint()
     # The kill interrupts a transaction, which must leave nothing behind.
@@ -313,6 +323,7 @@ CHECKS = [
     Check(end_users.create, is_slow=True),
     Check(same_after_dump, is_slow=True),
     Check(same_after_restore, is_slow=True),
+    Check(same_in_fork, is_slow=True),
     Check(same_after_kill, is_slow=True),
     # Last, because PostgreSQL does not get their changes.
     Check(same_live, is_slow=True),

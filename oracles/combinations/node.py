@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import time
 
+from forks.trial import free_ports
 from testbed.server import START_TIMEOUT_S, Server
 
 from . import versions
@@ -19,6 +20,10 @@ SETTINGS = ["--memory", "1GB", "--outbound-allow", "127.0.0.1", "--extension-dir
 ROLES = f"CREATE ROLE {quote(OWNER)}; CREATE ROLE {quote(GUEST)} LOGIN; CREATE ROLE {quote(END_USER)}"
 
 
+def settings():
+    return [*SETTINGS, "--fork-ports", free_ports(1)]
+
+
 class ConnectedServer:
     """A server on a data directory, with a superuser's connection."""
 
@@ -29,7 +34,7 @@ class ConnectedServer:
         self.start(cores)
 
     def start(self, cores):
-        self.connect(Server(self.ndb, self.directory, cores, SETTINGS))
+        self.connect(Server(self.ndb, self.directory, cores, settings()))
 
     def connect(self, server):
         self.server = server
@@ -101,8 +106,8 @@ class ConnectedCluster(ConnectedServer):
             if not server:
                 peer = next(filter(None, self.servers), None)
                 join = ["--join", peer.fields["peer"], "--join-token", self.token] if peer else []
-                settings = [*SETTINGS, "--cluster-port", "0", *join]
-                self.servers[slot] = Server(self.ndb, f"{self.directory}/{slot}", 1 + (cores + slot - 1) % 4, settings)
+                options = [*settings(), "--cluster-port", "0", *join]
+                self.servers[slot] = Server(self.ndb, f"{self.directory}/{slot}", 1 + (cores + slot - 1) % 4, options)
         deadline = time.monotonic() + START_TIMEOUT_S
         while sorted(roles := [server.get("/readyz", 5).removeprefix("ready: ") for server in self.servers]) != [
             "follower",

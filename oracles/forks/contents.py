@@ -5,15 +5,17 @@ The commit timestamps of the model come from a change stream of the source.
 
 import datetime
 import os
+import pathlib
 import shutil
 import signal
 import time
 
+from encryption.rolling import leader_of, wait_until_healthy
 from testbed import transfers
-from testbed.suite import wait
+from testbed.suite import value, wait
 from testbed.transfers import Transfers, check_same, committed
 
-from .trial import column, create, outcome, reset
+from .trial import column, create, free_ports, outcome, reset
 
 BATCH = 5
 # A commit's timestamp and the clock of this process may differ by so much.
@@ -151,3 +153,54 @@ def independence(trial):
     orphan = trial.serve("orphan")
     check_same(committed(orphan.url()), expected, "without its source, the fork")
     Transfers(trial, orphan.url, side=3).advance(5)
+
+
+def cluster(trial):
+    """Each of two leaders makes a fork under transfers. The first fork outlasts the kill of its node."""
+    options = lambda: ["--cluster-port", "0", "--fork-ports", free_ports(1)]
+    token = trial.ndb("cluster", "init", "--data-dir", "node0").stdout.split()[0]
+    nodes = [trial.serve("node0", *options())]
+    join = ["--join", nodes[0].fields["peer"], "--join-token", token]
+    nodes += [trial.serve(f"node{number}", *options(), *join) for number in (1, 2)]
+    wait_until_healthy(nodes)
+    trial.connect(leader_of(nodes).url()).execute(transfers.SCHEMA)
+    writers, expected = Transfers(trial, lambda: trial.random.choice(nodes).url()), {}
+    for name in "first", "second":
+        writers.advance(20)
+        leader, needed = leader_of(nodes), writers.before(time.time())
+        fork = create(trial.connect(next(node for node in nodes if node is not leader).url()), name)
+        end, expected[fork.url] = time.time(), committed(fork.url)
+        assert needed <= expected[fork.url] and not expected[fork.url] & writers.after(end), fork
+        if name == "first":
+            leader.kill()
+            leader_of([node for node in nodes if node is not leader])
+            leader.start()
+            wait_until_healthy(nodes)
+    writers.stop()
+    writers.check_kept(committed(leader_of(nodes).url()), "the cluster")
+    for url, found in expected.items():
+        check_same(committed(url), found, url)
+        Transfers(trial, lambda url=url: url, side=1).advance(5)
+
+
+def retained_log(trial):
+    """A fork leaves out the log that only a change stream retains, and keeps what an incremental view needs."""
+    trial.start_source("--checkpoint-log", "4MB")
+    source = trial.session()
+    source.execute("CREATE TABLE t (id serial PRIMARY KEY, filler text); CREATE CHANGE STREAM changes ON t")
+    source.execute("CREATE MATERIALIZED VIEW counted WITH (incremental) AS SELECT count(*) AS n FROM t")
+    insert = lambda: source.execute("INSERT INTO t (filler) VALUES (%s)", [trial.random.randbytes(1 << 18).hex()])
+    for _ in range(200):
+        insert()
+    log_bytes = lambda data_dir: sum(file.stat().st_size for file in pathlib.Path(data_dir, "wal").iterdir())
+
+    def is_short():
+        insert()
+        source.execute("DROP FORK IF EXISTS short")
+        fork = trial.connect(create(source, "short").url)
+        wait("the view", lambda: value(fork, "TABLE counted") == value(source, "SELECT count(*) FROM t"))
+        events = outcome(fork, "SELECT count(*) FROM STREAM changes")
+        assert events in ("55000", [(value(fork, "TABLE counted"),)]), f"the stream has lost events silently: {events}"
+        return log_bytes(f"{trial.fork_dir}/short") < log_bytes(trial.source.data_dir) * 0.7
+
+    wait("a fork with a short log", is_short)

@@ -164,3 +164,27 @@ def full_disk(trial):
     trial.end_source(is_killed=False)
     for data_dir in f"{trial.fork_dir}/other", source.data_dir:
         trial.ndb("check", data_dir)
+
+
+def greedy_roles(trial):
+    """No role takes all ports or all of the disk with forks, or stops the forks of others with a query."""
+    volume = mount(trial, 10 << 10, "ext4")
+    trial.start_source("--fork-memory", "128MB", data_dir=f"{volume}/source")
+    root = trial.session()
+    root.execute("CREATE ROLE team; CREATE USER eve IN ROLE pg_create_fork, team; GRANT pg_create_fork TO team")
+    eve, hour = trial.session(user="eve"), "VALID FOR '1 hour'"
+    forks = [create(eve, name, hour) for name in "ab"]
+    for role, code in ("eve", "53400"), ("team", "53400"), ("pg_create_fork", "42501"):
+        eve.execute(f"SET ROLE {role}")
+        assert outcome(eve, f"CREATE FORK c {hour}") == code, role
+    eve.execute("RESET ROLE")
+    root.execute("CREATE TABLE t (filler bytea)")
+    for _ in range(40):
+        root.execute("INSERT INTO t VALUES (%b)", [trial.random.randbytes(1 << 20)])
+    root.execute("CHECKPOINT")
+    # Forks leave the source 512 MB.
+    fill(volume, (512 + 70) << 20)
+    assert outcome(eve, "ALTER FORK a RESET") == "53100"
+    sort = "SELECT repeat(md5(g::text), 60) FROM generate_series(1, 200000) g ORDER BY 1 OFFSET 199999"
+    assert outcome(trial.connect(forks[0].url, user="eve"), sort) == "53100"
+    assert column(root, "state") == {"a": "running", "b": "running"}

@@ -17,13 +17,12 @@ use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::plan::{Plan, SetPlan};
 use nodedb_query::Bound;
 use nodedb_sql::statement::alter_table::AlterTable;
-use nodedb_sql::statement::transaction::Isolation;
 use nodedb_sql::statement::{ExplainFormat, ExplainOptions};
 use nodedb_transaction::catalog::snapshot::SessionCatalog;
 use nodedb_transaction::execute::{page, read, scan};
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::node::statistics::has_hidden_data;
-use nodedb_transaction::transaction::{StatementContext, Transaction};
+use nodedb_transaction::transaction::StatementContext;
 use nodedb_transaction::write::{self, word};
 use nodedb_types::{Failure, Result, Value, budget};
 
@@ -269,26 +268,28 @@ async fn plans_of_parts(
     Ok(all)
 }
 
-/// Runs `EXPLAIN ALTER TABLE`.
+/// Runs `EXPLAIN ALTER TABLE`. As in the statement itself, the routines that it calls can only read.
 pub(super) async fn explain_alter(
-    session: &Session,
+    session: &mut Session,
     altered: &AlterTable,
     deadline: &Deadline,
 ) -> Result<Execution> {
-    let mut context = session.statement_context([].into(), deadline);
-    let command = match context.command.take() {
-        Some(command) => command,
-        None => Transaction::new(&session.worker, Isolation::ReadCommitted)
-            .command(context.lock_timeouts),
-    };
-
     let name = session.catalog().relation(&altered.name)?;
     let task = async |ddl: &DdlContext, _: &mut Stop| {
         ddl.owns(&ddl.catalog().require(&name)?.access, "table", &name)?;
         preview::preview(ddl, &name, &altered.operations).await
     };
-    let (_stopper, mut stop) = stop::pair();
-    answer(attempt::run(context, command, &mut stop, task).await?)
+    let run = async |session: &mut Session, _| {
+        let mut context = session.statement_context([].into(), deadline);
+        let requests = context.open_channel();
+        requests.shared.restricted_to.set(Some(session.info.role));
+        let command = context.command.take().expect("a transaction is open");
+        let (_stopper, mut stop) = stop::pair();
+        let lines =
+            Box::pin(async { answer(attempt::run(context, command, &mut stop, &task).await?) });
+        super::routine::calling::serving(session, requests, deadline, lines).await
+    };
+    session.in_transaction(deadline, run).await
 }
 
 fn formatted(

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::function::add_in;
 use nodedb_sql::name;
@@ -53,8 +54,13 @@ pub(super) async fn run(
     let host = context.worker.node.monitor.host.get();
     let host = host.ok_or_else(|| Failure::unsupported("a fork of this node"))?;
     let object = format!("fork {name}");
+    let payer = match context.deadline.claimant().group() {
+        Claimant::Role(payer) => Some(payer),
+        _ => (!who.is_superuser).then_some(who.role),
+    };
     let request = Request {
         name,
+        payer,
         by: who,
         change,
     };
@@ -113,6 +119,10 @@ fn change_of(action: &Action, who: &Authority, zone: &TimeZone) -> Result<Change
         Failure::new(SqlState::InsufficientPrivilege, message)
     };
     Ok(match action {
+        // All its members would own the fork.
+        Action::Create { .. } if who.role == CREATE_FORK => {
+            return Err(refused("for pg_create_fork").with_hint("Run RESET ROLE first."));
+        }
         // An earlier moment has the privileges and the passwords that were revoked since (F5).
         Action::Create { as_of: Some(_), .. } if !who.is_superuser => {
             return Err(refused("from the past"));

@@ -178,13 +178,16 @@ impl Folder {
         Ok(())
     }
 
-    /// Fails with 53100 if a copy of so many bytes would make the disk low, and so stop all forks (B2).
-    pub fn check_room(&self, bytes: u64) -> Result<()> {
+    /// Fails with 53100 if a copy of so many bytes would make the disk low, and so stop all forks, or if it exceeds a role's
+    /// share (B2). `own_bytes` is what was copied for the forks of that role, and `None` for a superuser.
+    pub fn check_room(&self, bytes: u64, own_bytes: Option<u64>) -> Result<()> {
         let Ok(disk) = rustix::fs::statvfs(&self.path) else {
             return Ok(());
         };
         let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-        let room = free_bytes.saturating_sub(reserve::default_bytes(&self.path));
+        let free = free_bytes.saturating_sub(reserve::default_bytes(&self.path));
+        // Half of what it could get. The rest is for the tables of the source.
+        let room = own_bytes.map_or(free, |own| free.saturating_sub(own) / 2);
         if bytes <= room {
             return Ok(());
         }
@@ -192,7 +195,7 @@ impl Folder {
         let message = "the disk has too little free space for this fork";
         Err(Failure::new(SqlState::DiskFull, message)
             .with_detail(format!(
-                "The copy needs {needed} MB, and forks may take {room} MB."
+                "The copy needs {needed} MB, and may take {room} MB."
             ))
             .with_hint("Drop some forks, or free other disk space."))
     }
@@ -269,9 +272,11 @@ mod tests {
         }
         let (folder, bytes) = (Folder::new(&config), store_bytes(&root.0.join("a")));
         assert!(bytes >= 2 * 8192, "{bytes}");
-        folder.check_room(bytes).unwrap();
-        let refused = folder.check_room(1 << 60).unwrap_err();
-        assert_eq!(refused.code(), SqlState::DiskFull);
+        folder.check_room(bytes, Some(0)).unwrap();
+        for (bytes, own_bytes) in [(1 << 60, None), (bytes, Some(1 << 60))] {
+            let refused = folder.check_room(bytes, own_bytes).unwrap_err();
+            assert_eq!(refused.code(), SqlState::DiskFull);
+        }
     }
 
     #[test]

@@ -25,7 +25,6 @@ use nodedb_bridge::clock::TimeSource;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::forks::{Change, Fork, Forks, Request, Work, owns};
 use nodedb_transaction::shutdown;
-use nodedb_types::access::Authority;
 use nodedb_types::{Failure, Result, RoleId, SqlState};
 
 pub use child::Handover;
@@ -92,8 +91,9 @@ struct Entry {
 }
 
 impl Entry {
-    fn is_being_created(&self) -> bool {
-        (self.reserved.as_ref()).is_some_and(|own| matches!(own.change, Change::Create { .. }))
+    fn is_copying(&self) -> bool {
+        let change = self.reserved.as_ref().map(|own| own.change);
+        matches!(change, Some(Change::Create { .. } | Change::Reset))
     }
 }
 
@@ -243,7 +243,7 @@ impl State {
     }
 
     /// Checks that a role may have another fork, and chooses its ports. The fork of an embedded node gets none.
-    fn admit(&mut self, who: &Authority) -> Result<Option<u16>> {
+    fn admit(&mut self, payer: Option<u32>) -> Result<Option<u16>> {
         if self.is_embedded {
             let message = format!("an embedded node has at most {EMBEDDED_FORKS_MAX} forks");
             let has_room = self.forks.len() < EMBEDDED_FORKS_MAX;
@@ -259,7 +259,7 @@ impl State {
         // One role cannot take all ports (B2).
         let share = ports.pairs().count().div_ceil(2);
         let records = || self.forks.values().map(|entry| &entry.record);
-        if !who.is_superuser && records().filter(|own| own.owner == who.role.0).count() >= share {
+        if payer.is_some() && records().filter(|own| own.payer == payer).count() >= share {
             return Err(too_many(format!(
                 "the limit of forks for one role is {share}"
             )));
@@ -279,7 +279,12 @@ impl State {
     }
 
     /// Fails unless a request may change a fork that exists.
-    fn check_change(&self, Request { name, by, change }: &Request) -> Result<()> {
+    fn check_change(
+        &self,
+        Request {
+            name, by, change, ..
+        }: &Request,
+    ) -> Result<()> {
         let is_drop = matches!(change, Change::Drop);
         // A fork that is being dropped counts as missing.
         let is_dropping = |entry: &&Entry| {
@@ -294,7 +299,7 @@ impl State {
             let message = format!("must be owner of fork {name}");
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
-        if entry.reserved.is_some() && !(is_drop && entry.is_being_created()) {
+        if entry.reserved.is_some() && !(is_drop && entry.is_copying()) {
             let message = format!("fork \"{name}\" is being changed by another statement");
             return Err(Failure::new(SqlState::ObjectInUse, message));
         }
@@ -329,10 +334,12 @@ impl Forks for NodeForks {
                 let message = format!("fork \"{name}\" already exists");
                 return Err(Failure::new(SqlState::DuplicateObject, message));
             }
+            let payer = request.payer.map(|role| role.0);
             let record = Record {
+                payer,
                 source: database,
                 owner: request.by.role.0,
-                port: state.admit(&request.by)?,
+                port: state.admit(payer)?,
                 ..Record::default()
             };
             let entry = Entry {
@@ -344,8 +351,8 @@ impl Forks for NodeForks {
             state.check_change(&request)?;
         }
         let entry = state.forks.get_mut(name).expect("it was found or added");
-        if entry.is_being_created() {
-            return Ok(work::drop_after_creation(self.clone(), request));
+        if entry.is_copying() {
+            return Ok(work::drop_after_copy(self.clone(), request));
         }
         if let Change::Renew { valid_us } = request.change {
             work::check_renewal(&entry.record, &request.by, self.now_us() + valid_us)?;

@@ -18,6 +18,10 @@ pub(super) struct Record {
     /// The database id of the source, as its manifest has it. The id of the owner means something only there.
     pub source: String,
     pub owner: u32,
+    /// The role whose shares of the ports and of the disk it uses. A superuser's fork has none.
+    pub payer: Option<u32>,
+    /// The size of the data that was copied for it, and not shared.
+    pub copied_bytes: u64,
     /// The port for SQL. The next one is for HTTP. The fork of an embedded node has none.
     pub port: Option<u16>,
     pub expires_us: Option<i64>,

@@ -15,6 +15,8 @@ use nodedb_types::{Failure, Result, SqlState};
 use super::child::{Child, Handover};
 use super::work::{Reservation, spawn};
 use super::{Entry, NodeForks, State};
+use crate::data_dir::key::is_key_of;
+use crate::temporary;
 
 /// The pause between two rounds. It bounds what forks can write after the disk has become low.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -227,9 +229,7 @@ impl NodeForks {
     }
 
     fn is_copying(&self) -> bool {
-        let state = self.lock();
-        let mut all = state.forks.values().filter_map(|own| own.reserved.as_ref());
-        all.any(|own| matches!(own.change, Change::Create { .. } | Change::Reset))
+        self.lock().forks.values().any(Entry::is_copying)
     }
 
     fn cancel_all(&self) {
@@ -245,12 +245,16 @@ impl NodeForks {
         for (fork, entry) in &mut state.forks {
             if let Some(child) = entry.process.take() {
                 tracing::warn!(fork, hint = why.hint(), "a fork is stopped: {why}");
-                children.push(child);
+                children.push((fork.clone(), child));
             }
             entry.process.failure = entry.record.port.map(|_| why.clone());
         }
         drop(state);
-        drop(children);
+        for (fork, child) in children {
+            drop(child);
+            // Otherwise they would stay until the next start, which needs their space.
+            let _ = temporary::clear(&self.folder.of(&fork).join(temporary::FOLDER));
+        }
     }
 
     /// Carries a rotation of the master key over to the directories of the forks. They have the source's data key, so the old
@@ -264,12 +268,17 @@ impl NodeForks {
         for (name, entry) in &self.lock().forks {
             // A process writes these files too while it starts.
             let is_busy = entry.reserved.is_some() || entry.process.state() == "starting";
-            if !is_busy && !entry.is_foreign && entry.process.stored_key != sealed {
-                outdated.push(name.clone());
+            if !is_busy && entry.process.stored_key != sealed {
+                outdated.push((name.clone(), entry.is_foreign));
             }
         }
-        for fork in outdated {
-            let stored = key.store(&self.folder.of(&fork));
+        for (fork, is_foreign) in outdated {
+            let dir = self.folder.of(&fork);
+            let stored = if is_foreign && !is_key_of(&dir, Some(&key)) {
+                Ok(())
+            } else {
+                key.store(&dir)
+            };
             let mut state = self.lock();
             let Some(entry) = state.forks.get_mut(&fork) else {
                 continue;

@@ -32,7 +32,7 @@ use crate::planted;
 pub(super) struct Reserved {
     pub change: Change,
     pub cancelled: Arc<AtomicBool>,
-    /// One sender for each `DROP FORK` that waits for the end of a creation. Nothing is ever sent.
+    /// One sender for each `DROP FORK` that waits for the end of a copy. Nothing is ever sent.
     pub droppers: Vec<oneshot::Sender<()>>,
 }
 
@@ -87,11 +87,11 @@ pub(super) fn check_renewal(record: &Record, who: &Authority, until_us: i64) -> 
         .with_hint("Specify a shorter time, or reset the fork first."))
 }
 
-/// Returns the work of a `DROP FORK` that finds its fork being created. It cancels the creation, and drops what that leaves.
-pub(super) fn drop_after_creation(forks: Arc<NodeForks>, request: Request) -> Work {
+/// Returns the work of a `DROP FORK` that finds its fork being created or reset. It cancels that, and drops what is left.
+pub(super) fn drop_after_copy(forks: Arc<NodeForks>, request: Request) -> Work {
     Box::pin(async move {
         let (sender, ended) = oneshot::channel();
-        cancel_creation(&forks, &request, sender);
+        cancel_copy(&forks, &request, sender);
         // The end of the reservation drops the sender.
         let _ = ended.await;
         let work = match forks.reserve(request) {
@@ -102,11 +102,11 @@ pub(super) fn drop_after_creation(forks: Arc<NodeForks>, request: Request) -> Wo
     })
 }
 
-fn cancel_creation(forks: &NodeForks, request: &Request, dropper: oneshot::Sender<()>) {
+fn cancel_copy(forks: &NodeForks, request: &Request, dropper: oneshot::Sender<()>) {
     let mut state = forks.lock();
     // Another role may have taken the name since the request was checked.
     if let Some(entry) = state.forks.get_mut(&request.name)
-        && entry.is_being_created()
+        && entry.is_copying()
         && owns(&request.by, RoleId(entry.record.owner))
         && let Some(reserved) = &mut entry.reserved
     {
@@ -238,18 +238,27 @@ impl Reservation {
         let (forks, folder) = (&self.forks, &self.forks.folder);
         let state = forks.lock();
         let (source, models) = (state.source.clone(), state.config.data_dir.join("models"));
+        let payer = state.forks[&self.name].record.payer;
+        let records = state.forks.values().map(|entry| &entry.record);
+        let of_payer = records.filter(|own| own.payer == payer);
+        let own_bytes = payer.map(|_| of_payer.map(|own| own.copied_bytes).sum());
         drop(state);
         let source = source.ok_or_else(shutdown::stopping)?;
         let (Some(node), Some(backups)) = (source.node.upgrade(), source.backups.upgrade()) else {
             return Err(shutdown::stopping());
         };
         let path = folder.prepare(&self.name)?;
+        let copied_bytes = Cell::new(0);
+        let check_room = |bytes| {
+            copied_bytes.set(bytes);
+            folder.check_room(bytes, own_bytes)
+        };
         let target = ForkTarget {
             path: &path,
             key: source.key.as_ref(),
             cancelled: &self.cancelled,
             check_space: &|| folder.check_space(),
-            check_room: &|bytes| folder.check_room(bytes),
+            check_room: &check_room,
         };
         let wanted = || check_wanted(&self.cancelled);
         let is_first = Cell::new(true);
@@ -257,7 +266,7 @@ impl Reservation {
             let shared = share_blocks(from, to, size, &wanted)?;
             // The first file shows whether all will be copied.
             if size > 0 && is_first.replace(false) && shared == 0 {
-                folder.check_room(store_bytes(from))?;
+                check_room(store_bytes(from))?;
             }
             Ok(shared)
         };
@@ -278,6 +287,7 @@ impl Reservation {
             as_of_us: until.unix_ms as i64 * 1000,
             created_us: now_us,
             is_cloned,
+            copied_bytes: copied_bytes.get(),
             is_past: as_of.is_some(),
             ..old
         };

@@ -39,6 +39,8 @@ pub struct Request {
     /// It has only letters, digits, `_` and `-`.
     pub name: String,
     pub by: Arc<Authority>,
+    /// The role whose shares a new fork uses (B2). `None` for a superuser.
+    pub payer: Option<RoleId>,
     pub change: Change,
 }
 
