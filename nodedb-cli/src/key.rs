@@ -27,6 +27,16 @@ pub struct KeyOptions {
     passphrase_file: Option<PathBuf>,
 }
 
+/// Fails if the environment has a secret itself. Ignoring it would make a plain directory that its user takes for encrypted.
+pub fn check_environment() -> Result<()> {
+    for name in ["NODEDB_KEY", "NODEDB_PASSPHRASE"] {
+        if std::env::var_os(name).is_some() {
+            bail!("{name} is not supported; put the secret into a file, and set {name}_FILE");
+        }
+    }
+    Ok(())
+}
+
 impl KeyOptions {
     /// Reads the secret, if an option names one.
     pub fn load(&self) -> Result<Option<Secret>> {

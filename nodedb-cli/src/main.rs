@@ -278,9 +278,7 @@ fn main() -> ExitCode {
     if let Some(Err(wrong)) = folder.and_then(|f| f.to_str()).map(check_is_command) {
         return misused(&wrong);
     }
-    let done = Cli::from_arg_matches(&arguments)
-        .map_err(Into::into)
-        .and_then(run);
+    let done = key::check_environment().and_then(|()| run(Cli::from_arg_matches(&arguments)?));
     match done {
         Ok(exit) => ExitCode::from(exit as u8),
         Err(error) if is_closed_output(&error) => ExitCode::from(OUTPUT_CLOSED),

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use nodedb_cluster::admin::{self, is_member};
 use nodedb_control::worker::pool::Pool;
-use nodedb_protocol::login;
 use nodedb_protocol::shared::Listening;
 use nodedb_transaction::node::monitor::Host;
 use nodedb_types::{Failure, Result, SqlState};
@@ -99,11 +98,13 @@ impl Node {
             if let Some(password) = planes::superuser_password(config)? {
                 planes.set_superuser_password(password)?;
             }
-            if let Some(verifier) = config.forks.source_password.clone() {
-                planes.run(async |worker| login::set_verifier(&worker, verifier).await)?;
+            let logins = &planes.node.shared().logins;
+            let password = config.forks.source_password.clone();
+            if password.is_some() || config.forks.source_superusers.is_some() {
+                logins.replace_superuser_password(&planes.node, password);
             }
             if let Some(roles) = &config.forks.source_superusers {
-                planes.node.shared().logins.admit_only(roles);
+                logins.admit_only(roles);
             }
             planes::check_listen(config, &planes.node)?;
             planes.backups.start_archive(None)?;

@@ -713,7 +713,7 @@ pub(crate) fn check_listen(config: &Config, node: &nodedb_transaction::node::Nod
         return refused("connections would not be encrypted")
             .map_err(|f| f.with_hint("Specify a certificate with --tls-cert and --tls-key."));
     }
-    if node.catalogs.shared().owner().password.is_some() {
+    if node.shared().logins.has_superuser_password(node) {
         node.is_on_network
             .store(true, std::sync::atomic::Ordering::Relaxed);
         Ok(())

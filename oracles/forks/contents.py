@@ -184,13 +184,15 @@ def cluster(trial):
 
 
 def retained_log(trial):
-    """A fork leaves out the log that only a change stream retains, and keeps what an incremental view needs."""
+    """A fork leaves out the log that only a change stream retains, and keeps what views and consumer groups need."""
     trial.start_source("--checkpoint-log", "4MB")
     source = trial.session()
-    source.execute("CREATE TABLE t (id serial PRIMARY KEY, filler text); CREATE CHANGE STREAM changes ON t")
+    source.execute("CREATE TABLE t (id serial PRIMARY KEY, filler text)")
+    source.execute("CREATE CHANGE STREAM changes ON t")
     source.execute("CREATE MATERIALIZED VIEW counted WITH (incremental) AS SELECT count(*) AS n FROM t")
     insert = lambda: source.execute("INSERT INTO t (filler) VALUES (%s)", [trial.random.randbytes(1 << 18).hex()])
-    for _ in range(200):
+    began = create(source, "short").commit_ts
+    for _ in range(300):
         insert()
     log_bytes = lambda data_dir: sum(file.stat().st_size for file in pathlib.Path(data_dir, "wal").iterdir())
 
@@ -199,8 +201,11 @@ def retained_log(trial):
         source.execute("DROP FORK IF EXISTS short")
         fork = trial.connect(create(source, "short").url)
         wait("the view", lambda: value(fork, "TABLE counted") == value(source, "SELECT count(*) FROM t"))
-        events = outcome(fork, "SELECT count(*) FROM STREAM changes")
+        events = outcome(fork, f"SELECT count(*) FROM STREAM changes SINCE {began}")
         assert events in ("55000", [(value(fork, "TABLE counted"),)]), f"the stream has lost events silently: {events}"
         return log_bytes(f"{trial.fork_dir}/short") < log_bytes(trial.source.data_dir) * 0.7
 
     wait("a fork with a short log", is_short)
+    source.execute("CREATE CONSUMER GROUP readers ON STREAM changes")
+    fork = trial.connect(create(source, "whole").url)
+    assert value(fork, "SELECT count(*) FROM STREAM changes") == value(source, "SELECT count(*) FROM t")

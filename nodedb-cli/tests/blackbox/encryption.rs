@@ -233,4 +233,15 @@ async fn an_archive_follows_a_rotation() {
     until("the new key does not restore the archive", &restores).await;
     server.kill();
     assert_filled(start(&folder, "copy", &["--key-file", "key"])).await;
+
+    // A rotation while the server is stopped.
+    let list = |number: u32| archive.join(format!("base-{number:06}.list"));
+    let next = (2..10).rfind(|own| list(*own).exists()).expect("a base") + 1;
+    write_keys(&folder, "key", "32");
+    let (_server, began) = (start(&folder, "data", &options), Instant::now());
+    while !list(next).exists() {
+        assert!(began.elapsed() < HANG_MAX, "no base has the third key");
+        // reason: the archive works in the background.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
 }

@@ -195,6 +195,8 @@ async fn a_fork_from_the_past_has_that_moment_and_the_present_password() {
         .expect("a login");
     tokio::spawn(connection);
     assert_eq!(value(&past, IDS).await, "1");
+    let stored = "SELECT count(rolpassword) FROM pg_authid";
+    assert_eq!(value(&past, stored).await, "0");
     assert_eq!(
         refusal(&client, "CREATE FORK early AS OF '2001-01-01'").await,
         "22023"

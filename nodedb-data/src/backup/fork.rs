@@ -1,8 +1,8 @@
 //! Makes the files of a fork: a base and its restore in one step, without a backup in between (F1).
 //!
 //! 1. The checkpoints and the log are held as for a base.
-//! 2. The log is written to the new directory, and cut at the fork's timestamp as in a restore. Of the log that checkpoints
-//!    have passed, only the part that consumers need is copied.
+//! 2. The log is written to the new directory, and cut at the fork's timestamp as in a restore. If much log is retained
+//!    that checkpoints have passed, only the part that consumers need is copied.
 //! 3. Each shard's file shares its blocks with the source if the file system can, and is copied otherwise. No page is
 //!    checked here, because that would read everything. The fork checks each page when it reads it.
 //!
@@ -28,6 +28,9 @@ use crate::store::file::{open_dir as open_store, path as shard_path};
 use crate::verify::{self, Depth, Directory};
 use crate::wal::retained::{CONSUMED_BYTES_KEPT, note_left_out};
 use crate::wal::{ChainId, Frame, open_dir as open_wal, scan_chains};
+
+/// A fork copies all retained log up to this size, also if no consumer needs it.
+const COPIED_LOG_BYTES_MAX: u64 = 64 << 20;
 
 /// The source and the destination of a fork.
 pub struct ForkTask<'a> {
@@ -116,7 +119,8 @@ async fn with_log(
     let catalog = source.shard_path(ShardId::CATALOG);
     let mut gaps = Some(Vec::new());
     if stream_retention(io, &catalog, &held.roots[0]).await? > 0 {
-        match (task.unread_bytes)().filter(|_| !avoids_damage) {
+        let is_long = copy.retained_bytes().await? > COPIED_LOG_BYTES_MAX;
+        match (task.unread_bytes)().filter(|_| is_long && !avoids_damage) {
             Some(bytes) => copy.reach_back(bytes + CONSUMED_BYTES_KEPT).await?,
             None => gaps = copy.copy_retained(&mut log, avoids_damage).await?,
         }

@@ -142,6 +142,24 @@ impl<'a> LogCopy<'a> {
         LogCopy { io, source, end }
     }
 
+    /// Returns the size of the segments before those at which the copy begins.
+    pub async fn retained_bytes(&self) -> Result<u64> {
+        let (wal, mut bytes) = (self.source.data_dir.join("wal"), 0);
+        for (id, segments) in list_segments(self.io, &wal).await? {
+            let first = self
+                .end
+                .chains
+                .get(&id)
+                .map_or(u32::MAX, |own| own.segment());
+            for segment in segments.into_iter().filter(|own| *own < first) {
+                // Retention may have been removing it.
+                let size = file_bytes(self.io, wal.join(segment_name(id, segment))).await;
+                bytes += size.unwrap_or(0);
+            }
+        }
+        Ok(bytes)
+    }
+
     /// Makes the copy of each chain of this start begin at least `bytes` earlier, as far as those segments exist. Panics if
     /// any WAL has been copied before.
     pub async fn reach_back(&mut self, bytes: u64) -> Result<()> {

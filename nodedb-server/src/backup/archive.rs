@@ -311,6 +311,8 @@ impl Archiver {
             counts.last_stored_ms = Some(self.backups.now_ms());
         }
         if !std::mem::replace(&mut self.has_written, true) {
+            // The key may have changed while the server was stopped.
+            self.has_new_key |= self.backups.keys.has_met_older();
             tracing::info!(location = %writer.task.objects.location().display(), "the archive is up to date");
         }
         self.follow_keys(&mut writer)?;

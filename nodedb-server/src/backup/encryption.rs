@@ -4,6 +4,8 @@
 
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use nodedb_bridge::reloadable::Reloadable;
 use nodedb_data::backup::contents::{CONTENTS, CONTENTS_COPY};
@@ -20,6 +22,8 @@ pub struct Keys {
     all: Reloadable<Vec<Key>>,
     /// The data directory is encrypted, so no plain backup may be written (K4).
     is_required: bool,
+    /// A main list was read whose key is not the first.
+    has_met_older: Arc<AtomicBool>,
 }
 
 impl Keys {
@@ -28,7 +32,7 @@ impl Keys {
         let all = file.map(read_keys).transpose()?.unwrap_or_default();
         Ok(Keys {
             all: all.into(),
-            is_required: false,
+            ..Keys::default()
         })
     }
 
@@ -39,6 +43,7 @@ impl Keys {
             (None, Some(key)) => Ok(Keys {
                 all: key.masters().clone(),
                 is_required: true,
+                ..Keys::default()
             }),
             _ => Keys::read(file),
         }
@@ -49,6 +54,7 @@ impl Keys {
         Keys {
             all: secret.keys().to_vec().into(),
             is_required: true,
+            ..Keys::default()
         }
     }
 
@@ -58,6 +64,11 @@ impl Keys {
 
     pub(super) fn ids(&self) -> Vec<KeyId> {
         self.all.get().iter().map(Key::id).collect()
+    }
+
+    /// Whether a backup was read that was last written before the first key became the first.
+    pub(super) fn has_met_older(&self) -> bool {
+        self.has_met_older.load(Ordering::Relaxed)
     }
 
     /// Fails with 55000 if a backup would be plain although its data directory is encrypted (K4).
@@ -100,6 +111,9 @@ impl Keys {
             (None, false) => return Err("it is not encrypted, but a key was specified".to_owned()),
             (Some(id), false) => id,
         };
+        if name == CONTENTS && keys[0].id() != id {
+            self.has_met_older.store(true, Ordering::Relaxed);
+        }
         let key = keys.iter().find(|key| key.id() == id);
         let key =
             key.ok_or_else(|| format!("it is encrypted with another key, whose id is {id}"))?;

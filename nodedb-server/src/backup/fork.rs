@@ -10,7 +10,7 @@ use nodedb_data::backup::fork::{self, ForkTask};
 use nodedb_data::backup::make::Cores;
 use nodedb_data::backup::{Wanted, check_wanted};
 use nodedb_data::core::run::IoChoice;
-use nodedb_transaction::node::consumers::Consumers;
+use nodedb_transaction::node::{Node, consumers::has_groups};
 use nodedb_types::lineage::HistoryId;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -62,14 +62,16 @@ impl NodeBackups {
     pub fn fork_present(
         &self,
         target: &ForkTarget<'_>,
-        consumers: &Consumers,
+        node: &Node,
         share: &dyn Fn(&Path, &Path, u64) -> Result<u64>,
     ) -> Result<(TimedCommit, bool)> {
         let (source, wanted) = (&self.source, || self.check_fork_wanted(target));
         wanted()?;
         // It is read before the fork's timestamp is taken, so the fork has the positions that the consumers had saved.
+        let consumers = &node.sessions.consumers;
         let read_to = consumers.read_to.load(Ordering::SeqCst);
-        let unread_bytes = || (read_to > 0).then(|| consumers.logged_bytes() - read_to);
+        let unread_bytes =
+            || (read_to > 0 && !has_groups(node)).then(|| consumers.logged_bytes() - read_to);
         let (stored, database) = (
             data_dir::read_manifest(&source.data_dir, &source.manifest)?,
             random_word()?,

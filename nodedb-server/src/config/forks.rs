@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use nodedb_types::RoleId;
 use nodedb_types::scram::Verifier;
 
 /// The settings of a node's forks.
@@ -17,7 +16,7 @@ pub struct ForkConfig {
     /// In the process of a fork, the password that the superuser has in the source.
     pub(crate) source_password: Option<Verifier>,
     /// In the process of a fork from the past, the only other roles that may log in, with their passwords in the source.
-    pub(crate) source_superusers: Option<Vec<(RoleId, Option<Verifier>)>>,
+    pub(crate) source_superusers: Option<Vec<nodedb_protocol::login::KnownLogin>>,
 }
 
 impl Default for ForkConfig {

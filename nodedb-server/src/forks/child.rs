@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nodedb_bridge::schedule;
+use nodedb_protocol::login::KnownLogin;
 use nodedb_transaction::node::Node;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::scram::Verifier;
@@ -55,9 +56,9 @@ pub struct Handover {
     requires_passwords: bool,
     /// The verifier of the password that the superuser has in the source now.
     password: Option<String>,
-    /// For a fork from the past, the ids and verifiers of the superusers that can log in to the source now. It admits no other
+    /// For a fork from the past, the ids, names and verifiers of the superusers that can log in to the source now. It admits no other
     /// role, because its catalog has the privileges and the credentials that were revoked since.
-    superusers: Option<Vec<(u32, Option<String>)>>,
+    superusers: Option<Vec<(u32, String, Option<String>)>>,
 }
 
 impl Handover {
@@ -75,7 +76,7 @@ impl Handover {
             for role in catalog.iter().flat_map(|catalog| catalog.all_roles()) {
                 let is_valid = role.valid_until.is_none_or(|until| now_us < until);
                 if is_valid && role.has(Right::Superuser) && role.has(Right::Login) {
-                    found.push((role.id.0, verifier(&role)));
+                    found.push((role.id.0, role.name.to_string(), verifier(&role)));
                 }
             }
             found.sort();
@@ -118,8 +119,10 @@ impl Handover {
         // A superuser with a password has the same effect.
         config.requires_passwords = self.requires_passwords && password.is_none();
         config.forks.source_password = password;
-        let parsed = |(id, text): (u32, Option<String>)| {
-            (RoleId(id), text.as_deref().and_then(Verifier::parse))
+        let parsed = |(id, name, text): (u32, String, Option<String>)| KnownLogin {
+            id: RoleId(id),
+            name,
+            password: text.as_deref().and_then(Verifier::parse),
         };
         config.forks.source_superusers =
             (self.superusers).map(|all| all.into_iter().map(parsed).collect());

@@ -284,14 +284,13 @@ impl State {
         Request {
             name, by, change, ..
         }: &Request,
+        now_us: i64,
     ) -> Result<()> {
         let is_drop = matches!(change, Change::Drop);
-        // A fork that is being dropped counts as missing.
-        let is_dropping = |entry: &&Entry| {
-            (entry.reserved.as_ref()).is_some_and(|own| matches!(own.change, Change::Drop))
-        };
+        // Resets must not keep an expired fork reserved, and so alive (F5).
+        let has_expired = |own: &Entry| own.record.expires_us.is_some_and(|us| us <= now_us);
         let entry = self.forks.get(name);
-        let Some(entry) = entry.filter(|own| !(is_drop && is_dropping(own))) else {
+        let Some(entry) = entry.filter(|own| is_drop || !has_expired(own)) else {
             let message = format!("fork \"{name}\" does not exist");
             return Err(Failure::new(SqlState::UndefinedObject, message));
         };
@@ -299,7 +298,7 @@ impl State {
             let message = format!("must be owner of fork {name}");
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
-        if entry.reserved.is_some() && !(is_drop && entry.is_copying()) {
+        if entry.reserved.is_some() && !is_drop {
             let message = format!("fork \"{name}\" is being changed by another statement");
             return Err(Failure::new(SqlState::ObjectInUse, message));
         }
@@ -348,11 +347,11 @@ impl Forks for NodeForks {
             };
             state.forks.insert(name.clone(), entry);
         } else {
-            state.check_change(&request)?;
+            state.check_change(&request, self.now_us())?;
         }
         let entry = state.forks.get_mut(name).expect("it was found or added");
-        if entry.is_copying() {
-            return Ok(work::drop_after_copy(self.clone(), request));
+        if entry.reserved.is_some() {
+            return Ok(work::drop_afterwards(self.clone(), request));
         }
         if let Change::Renew { valid_us } = request.change {
             work::check_renewal(&entry.record, &request.by, self.now_us() + valid_us)?;

@@ -32,7 +32,7 @@ use crate::planted;
 pub(super) struct Reserved {
     pub change: Change,
     pub cancelled: Arc<AtomicBool>,
-    /// One sender for each `DROP FORK` that waits for the end of a copy. Nothing is ever sent.
+    /// One sender for each `DROP FORK` that waits for its end. Nothing is ever sent.
     pub droppers: Vec<oneshot::Sender<()>>,
 }
 
@@ -87,11 +87,11 @@ pub(super) fn check_renewal(record: &Record, who: &Authority, until_us: i64) -> 
         .with_hint("Specify a shorter time, or reset the fork first."))
 }
 
-/// Returns the work of a `DROP FORK` that finds its fork being created or reset. It cancels that, and drops what is left.
-pub(super) fn drop_after_copy(forks: Arc<NodeForks>, request: Request) -> Work {
+/// Returns the work of a `DROP FORK` that finds its fork reserved. It cancels that work, and drops what is left.
+pub(super) fn drop_afterwards(forks: Arc<NodeForks>, request: Request) -> Work {
     Box::pin(async move {
         let (sender, ended) = oneshot::channel();
-        cancel_copy(&forks, &request, sender);
+        cancel_for_drop(&forks, &request, sender);
         // The end of the reservation drops the sender.
         let _ = ended.await;
         let work = match forks.reserve(request) {
@@ -102,11 +102,10 @@ pub(super) fn drop_after_copy(forks: Arc<NodeForks>, request: Request) -> Work {
     })
 }
 
-fn cancel_copy(forks: &NodeForks, request: &Request, dropper: oneshot::Sender<()>) {
+fn cancel_for_drop(forks: &NodeForks, request: &Request, dropper: oneshot::Sender<()>) {
     let mut state = forks.lock();
     // Another role may have taken the name since the request was checked.
     if let Some(entry) = state.forks.get_mut(&request.name)
-        && entry.is_copying()
         && owns(&request.by, RoleId(entry.record.owner))
         && let Some(reserved) = &mut entry.reserved
     {
@@ -272,7 +271,7 @@ impl Reservation {
         };
         let past = |moment| backups.fork_past(&target, moment).map(|own| (own, false));
         let (until, is_cloned) = match as_of {
-            None => backups.fork_present(&target, &node.sessions.consumers, &share)?,
+            None => backups.fork_present(&target, &node, &share)?,
             Some(AsOf::Commit(commit)) => past(Moment::Commit(commit))?,
             Some(AsOf::Time(us)) => past(Moment::Time(us))?,
         };

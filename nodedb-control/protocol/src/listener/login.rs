@@ -71,7 +71,9 @@ pub struct Logins {
     turns: Mutex<HashMap<(Claimant, Queue), Weak<Turn>>>,
     pub(super) key_sets: KeySets,
     /// See [`Logins::admit_only`].
-    admitted: OnceLock<HashMap<RoleId, Option<Verifier>>>,
+    admitted: OnceLock<Vec<KnownLogin>>,
+    /// The built-in superuser's password in the catalog, and the one that replaces it.
+    replaced: OnceLock<(Option<Verifier>, Option<Verifier>)>,
 }
 
 type Turn = tokio::sync::Mutex<()>;
@@ -111,21 +113,51 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// A role for [`Logins::admit_only`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct KnownLogin {
+    pub id: RoleId,
+    pub name: String,
+    pub password: Option<Verifier>,
+}
+
 impl Logins {
     /// Refuses all tokens, and treats all roles as unknown except these and the built-in superuser. The given passwords
     /// replace those in the catalog. It is for a node whose catalog has logins that were revoked since. Only the first call
     /// counts.
-    pub fn admit_only(&self, roles: &[(RoleId, Option<Verifier>)]) {
-        self.admitted
-            .get_or_init(|| roles.iter().cloned().collect());
+    pub fn admit_only(&self, roles: &[KnownLogin]) {
+        self.admitted.get_or_init(|| roles.to_vec());
+    }
+
+    /// Makes the built-in superuser log in with this password, until it gets a new one. The catalog does not show it. Only the
+    /// first call counts.
+    pub fn replace_superuser_password(&self, node: &Node, password: Option<Verifier>) {
+        let stored = node.catalogs.shared().owner().password.clone();
+        self.replaced.get_or_init(|| (stored, password));
+    }
+
+    /// Whether the built-in superuser needs a password.
+    pub fn has_superuser_password(&self, node: &Node) -> bool {
+        self.password_of(&node.catalogs.shared().owner()).is_some()
+    }
+
+    fn password_of<'a>(&'a self, role: &'a Role) -> Option<&'a Verifier> {
+        match self.replaced.get() {
+            Some((stored, new)) if role.id == RoleId::OWNER && *stored == role.password => {
+                new.as_ref()
+            }
+            _ => role.password.as_ref(),
+        }
     }
 
     /// Returns the role that may log in as `user`, and its password.
     fn find(&self, node: &Node, user: &str) -> Option<(Arc<Role>, Option<Verifier>)> {
         let role = node.catalogs.shared().role(user)?;
+        // A certificate has only a name, which may have passed to another role.
+        let is_same = |own: &&KnownLogin| own.id == role.id && own.name == user;
         let password = match self.admitted.get().filter(|_| role.id != RoleId::OWNER) {
-            Some(admitted) => admitted.get(&role.id)?.clone(),
-            None => role.password.clone(),
+            Some(admitted) => admitted.iter().find(is_same)?.password.clone(),
+            None => self.password_of(&role).cloned(),
         };
         Some((role, password))
     }
@@ -240,7 +272,8 @@ pub(crate) fn is_local(origin: Origin) -> bool {
 
 /// Whether the node lets local clients in without a password.
 pub(crate) fn trusts_local_clients(node: &Node) -> bool {
-    node.catalogs.shared().owner().password.is_none() && !node.is_on_network.load(Ordering::Relaxed)
+    !node.shared().logins.has_superuser_password(node)
+        && !node.is_on_network.load(Ordering::Relaxed)
 }
 
 /// Decides whether a client that logs in as `user` must give a password. `certified` is the user name in its TLS
@@ -668,18 +701,9 @@ pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
         let is_known = known.is_some_and(|known| known.fits(&password));
         (!is_known).then(|| Verifier::new(&password, salt))
     });
-    match new.await? {
-        Some(verifier) => set_verifier(worker, verifier).await,
-        None => Ok(()),
-    }
-}
-
-/// Gives the built-in superuser the password of this verifier. It writes nothing if the role has that verifier.
-pub async fn set_verifier(worker: &Rc<Worker>, verifier: Verifier) -> Result<()> {
-    let owner = worker.node.catalogs.shared().owner();
-    if owner.password.as_ref() == Some(&verifier) {
+    let Some(verifier) = new.await? else {
         return Ok(());
-    }
+    };
     let origin = Origin {
         database: None,
         protocol: Protocol::Native,

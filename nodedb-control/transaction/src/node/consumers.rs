@@ -262,6 +262,12 @@ impl ConsumedLog {
     }
 }
 
+/// Whether a database has a consumer group. It may read any retained log, so [`Consumers::read_to`] does not cover it.
+pub fn has_groups(node: &super::Node) -> bool {
+    let mut all = (node.catalogs.snapshots().into_iter()).flat_map(|own| consumer::all(&own));
+    all.any(|known| known.kind == consumer::Kind::Group)
+}
+
 /// Returns the ids of the consumers of a database that read the WAL. A publication needs none: a slot that is created
 /// later begins later.
 fn log_readers(catalog: &Snapshot) -> Vec<CollectionId> {

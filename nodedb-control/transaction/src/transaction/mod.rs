@@ -571,9 +571,7 @@ impl Transaction {
                 return Ok(());
             }
             let ready = async {
-                if !self.schema.is_empty() {
-                    self.check_replicable()?;
-                }
+                self.check_replicable()?;
                 if !self.deferred.is_empty() {
                     Box::pin(deferred::check_all(context, self)).await?;
                 }

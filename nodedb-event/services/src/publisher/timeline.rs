@@ -70,7 +70,7 @@ pub struct Earlier {
     /// Whether one of these tables was then detached, or its name has passed to or from another table. Only this state then
     /// says where the writes belong. A transaction that goes on writing the table cannot commit.
     pub is_rerouted: bool,
-    /// Those of these tables that were truncated later.
+    /// The tables of `definitions` that were truncated later.
     pub truncated: BTreeSet<CollectionId>,
 }
 

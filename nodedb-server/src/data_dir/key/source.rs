@@ -106,6 +106,14 @@ impl KeySource {
 
 /// Reads a file in which each line is a key of 64 hexadecimal digits. Fails with 22023 if it has anything else.
 pub(crate) fn read_keys(path: &Path) -> Result<Vec<Key>> {
+    if !path.exists()
+        && path
+            .to_str()
+            .is_some_and(|own| parse_keys(own.as_bytes(), "").is_ok())
+    {
+        let message = "a key was specified in place of the path of a key file";
+        return Err(Failure::new(SqlState::InvalidParameterValue, message));
+    }
     // The writer of a pipe may keep it open, and end the keys with an empty line.
     let end = (!path.is_file()).then_some(&b"\n\n"[..]);
     let text = File::open(path).and_then(|file| read_until(file, end));
