@@ -9,10 +9,10 @@
 use std::path::Path;
 
 use aes::Aes256;
-use aes::cipher::KeyInit;
-use xts_mode::{Xts128, get_tweak_default};
+use aes::cipher::{BlockCipherDecrypt, BlockCipherEncrypt, KeyInit};
 
 use crate::key::{KEY_BYTES, Key};
+use crate::xts::Sectors;
 
 /// The bytes that are encrypted together. Offsets and lengths in an encrypted file are multiples of it.
 pub const SECTOR_BYTES: usize = 512;
@@ -23,21 +23,25 @@ const PURPOSE: &[u8] = b"NDBXTS01";
 const PLAIN: [&str; 3] = ["manifest", "synced", "backed-up"];
 
 /// The cipher of one file of a data directory.
-pub struct FileCipher(Xts128<Aes256>);
+pub struct FileCipher {
+    data: Aes256,
+    tweak: Aes256,
+}
 
 fn is_zeros(bytes: &[u8]) -> bool {
     static ZEROS: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];
     *bytes == ZEROS[..bytes.len()]
 }
 
-/// Splits the bytes at `offset` of a file into sectors, each with its number.
+/// Splits the bytes at `offset` of a file into sectors, each with its number. It leaves out those of zeros.
 fn sectors(offset: u64, bytes: &mut [u8]) -> impl Iterator<Item = (u128, &mut [u8])> {
     assert!(
         offset.is_multiple_of(SECTOR_BYTES as u64),
         "the bytes begin with a sector"
     );
     let first = u128::from(offset / SECTOR_BYTES as u64);
-    (first..).zip(bytes.chunks_mut(SECTOR_BYTES))
+    let all = (first..).zip(bytes.chunks_mut(SECTOR_BYTES));
+    all.filter(|(_, sector)| !is_zeros(sector))
 }
 
 impl FileCipher {
@@ -53,7 +57,10 @@ impl FileCipher {
         let derived = key.derive::<{ 2 * KEY_BYTES }>(stem.as_encoded_bytes(), PURPOSE);
         let aes = |half: &[u8]| Aes256::new_from_slice(half).expect("the length is valid");
         let (data, tweak) = derived.split_at(KEY_BYTES);
-        Some(FileCipher(Xts128::new(aes(data), aes(tweak))))
+        Some(FileCipher {
+            data: aes(data),
+            tweak: aes(tweak),
+        })
     }
 
     /// Encrypts the bytes that will be written at `offset`. Panics unless they are whole sectors.
@@ -62,11 +69,8 @@ impl FileCipher {
             bytes.len().is_multiple_of(SECTOR_BYTES),
             "whole sectors are encrypted"
         );
-        for (number, sector) in sectors(offset, bytes) {
-            if !is_zeros(sector) {
-                self.0.encrypt_sector(sector, get_tweak_default(number));
-            }
-        }
+        let (tweak, all) = (&self.tweak, sectors(offset, bytes));
+        self.data.encrypt_with_backend(Sectors { tweak, all });
     }
 
     /// Decrypts the bytes that were read at `offset`. Panics unless a sector begins there.
@@ -74,11 +78,8 @@ impl FileCipher {
     /// A file that was cut short may end inside a sector. Up to 15 of its last bytes then remain noise.
     pub fn decrypt(&self, offset: u64, bytes: &mut [u8]) {
         let whole = bytes.len() - bytes.len() % AES_BLOCK_BYTES;
-        for (number, sector) in sectors(offset, &mut bytes[..whole]) {
-            if !is_zeros(sector) {
-                self.0.decrypt_sector(sector, get_tweak_default(number));
-            }
-        }
+        let (tweak, all) = (&self.tweak, sectors(offset, &mut bytes[..whole]));
+        self.data.decrypt_with_backend(Sectors { tweak, all });
     }
 }
 

@@ -12,6 +12,7 @@ mod file;
 mod key;
 mod sealed;
 mod temporary;
+mod xts;
 
 pub use file::{FileCipher, SECTOR_BYTES};
 pub use key::{Cost, Key, KeyId, random};

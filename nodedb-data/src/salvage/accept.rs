@@ -3,7 +3,7 @@
 //! If a chain has lost its end, later commits of other cores may depend on what is gone. So all commits after the last moment
 //! that every chain reaches are taken back, as a restore does. The result is the database of that moment.
 //!
-//! That is impossible if a checkpoint is lost or holds a later commit, or if a later start has built on the lost records.
+//! That is impossible if a checkpoint is lost, holds a later commit or needs a lost part of a transaction, or if a later start has built on the lost records.
 //!
 //! Each file is replaced as a whole, and `synced` comes last. So the work can be repeated after a crash.
 
@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use nodedb_types::{CommitTs, Failure, Lsn, Result, ShardId, SqlState};
+use nodedb_types::{CommitTs, Failure, Lsn, Result, ShardId, SqlState, TxnId};
 
 use crate::backup::file::{NewFile, exists};
 use crate::backup::restore::cut;
@@ -35,6 +35,8 @@ pub struct Plan {
     pub until: Option<CommitTs>,
     /// The shards that lack records on which a decision depends.
     unprepared: BTreeSet<ShardId>,
+    /// The transactions whose part on a shard is in the readable log, with its outcome.
+    resolved: BTreeSet<(ShardId, TxnId)>,
     /// The chains that have lost their ends, each with its new end.
     ends: BTreeMap<ChainId, Position>,
     /// For each segment that a start replays: the bytes that it reads, and the newest timestamp in them.
@@ -55,6 +57,7 @@ impl Plan {
         let mut verifier = Verifier::new(io, directory, Usage::Stopped);
         verifier.open().await?;
         let (mut segments, mut decisions) = (BTreeMap::new(), Vec::new());
+        let (mut prepared, mut resolved) = (BTreeSet::new(), BTreeSet::new());
         let mut log = verifier.log(Depth::Start);
         while let Some((chain, frame)) = log.next().await? {
             let at = frame.position();
@@ -62,25 +65,46 @@ impl Plan {
             let (bytes, newest) = known.or_insert((at.offset()..0, CommitTs(0)));
             bytes.end = frame.end().offset();
             for record in frame.records() {
-                *newest = record.header.commit_ts.max(*newest);
-                if record.header.kind == RecordKind::Decision {
-                    decisions.push((record.header.commit_ts, read_decision(record.payload)?));
+                let header = record.header;
+                *newest = header.commit_ts.max(*newest);
+                match header.kind {
+                    RecordKind::Prepare => prepared.extend([(header.shard, header.lsn)]),
+                    RecordKind::Decided | RecordKind::Abort => {
+                        resolved.insert((header.shard, header.txn));
+                    }
+                    RecordKind::Decision => {
+                        resolved.insert((header.shard, header.txn));
+                        decisions.push((
+                            header.commit_ts,
+                            header.txn,
+                            read_decision(record.payload)?,
+                        ));
+                    }
+                    _ => {}
                 }
             }
         }
         let undecided = log.finish();
+        for (_, txn, needed) in &decisions {
+            let whole = needed.iter().filter(|own| prepared.contains(own));
+            resolved.extend(whole.map(|(shard, _)| (*shard, *txn)));
+        }
         let lacks = |(shard, lsn): &(ShardId, Lsn)| {
             let reached = verifier.reached.get(usize::from(shard.0));
             reached.is_some_and(|reached| reached < lsn)
         };
-        decisions.retain(|(_, needed)| needed.iter().any(lacks));
-        let needed = decisions.iter().flat_map(|(_, needed)| needed);
+        decisions.retain(|(.., needed)| needed.iter().any(lacks));
+        let needed = decisions.iter().flat_map(|(.., needed)| needed);
         let unprepared = needed.filter(|own| lacks(own)).map(|own| own.0).collect();
-        let in_part = decisions.iter().map(|(commit, _)| *commit).chain(undecided);
+        let in_part = decisions
+            .iter()
+            .map(|(commit, ..)| *commit)
+            .chain(undecided);
         let mut plan = Plan {
             until: in_part.min().map(|commit| CommitTs(commit.0 - 1)),
             verifier,
             unprepared,
+            resolved,
             ends: BTreeMap::new(),
             segments,
         };
@@ -213,8 +237,15 @@ impl Plan {
                 continue;
             }
             self.ends.insert(id, end);
+            let open = self.open_transactions(io, id).await?;
+            // Another shard's checkpoint may have its part of such a transaction, which nothing can take back.
+            if let Some((shard, _)) = open.iter().find(|own| !self.resolved.contains(own)) {
+                return Err(impossible(&format!(
+                    "shard {shard} has lost its part of a transaction that other checkpoints may hold"
+                )));
+            }
             // If none of these holds, the checkpoints contain everything that was in the lost part of the log.
-            if lacks_records || is_corrupt || synced.is_none() || self.has_prepared(io, id).await? {
+            if lacks_records || is_corrupt || synced.is_none() || !open.is_empty() {
                 let reached = self.moment_of(id);
                 self.until = Some(self.until.map_or(reached, |until| until.min(reached)));
             }
@@ -264,18 +295,20 @@ impl Plan {
         Ok(Position::START)
     }
 
-    /// Whether a checkpoint needs Prepare records from this chain.
-    async fn has_prepared(&self, io: &Rc<IoHandle>, id: ChainId) -> Result<bool> {
-        let budget = Budget::new(u32::MAX);
+    /// The transactions for which checkpoints need Prepare records from this chain.
+    async fn open_transactions(
+        &self,
+        io: &Rc<IoHandle>,
+        id: ChainId,
+    ) -> Result<Vec<(ShardId, TxnId)>> {
+        let (budget, mut open) = (Budget::new(u32::MAX), Vec::new());
         for root in self.roots().filter(|root| root.chain == id) {
             let file = self.open_shard(io, root.shard).await?;
             let manifest = read_manifest(&mut ExtentReader::new(&file, &budget), root).await;
             file.close().await?;
-            if !manifest?.open.is_empty() {
-                return Ok(true);
-            }
+            open.extend(manifest?.open.iter().map(|txn| (root.shard, *txn)));
         }
-        Ok(false)
+        Ok(open)
     }
 
     async fn open_shard(&self, io: &Rc<IoHandle>, shard: ShardId) -> Result<StoreFile> {

@@ -13,7 +13,6 @@ use std::process::{self, ChildStdin, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use nodedb_bridge::schedule;
 use nodedb_protocol::login::KnownLogin;
 use nodedb_transaction::node::Node;
 use nodedb_types::role::{Right, Role};
@@ -107,7 +106,7 @@ impl Handover {
         let handover = serde_json::from_slice(&line).map_err(|e| failed(&e))?;
         let watcher = std::thread::Builder::new().name("ndb-source".to_owned());
         watcher.spawn(ffi::exit_at_hangup).map_err(|e| failed(&e))?;
-        schedule::low_priority();
+        ffi::lower_priority();
         // Both are only hints. Without memory, the kernel should end a fork before its source.
         let _ = fs::write("/proc/self/oom_score_adj", "1000");
         let _ = fs::write("/proc/self/comm", "ndb");

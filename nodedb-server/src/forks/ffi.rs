@@ -19,6 +19,15 @@ pub(super) fn clone_range(from: &File, to: &File, offset: u64, bytes: u64) -> bo
     unsafe { libc::ioctl(to.as_raw_fd(), libc::FICLONERANGE, &raw const range) == 0 }
 }
 
+/// Lowers the priority of the calling thread, and of the threads that it starts. Unlike a background thread, they keep their
+/// short time slices, so that they do not wait for a whole slice of another process after each I/O.
+pub(super) fn lower_priority() {
+    // Tests use a debug build on a busy machine.
+    let steps = if cfg!(debug_assertions) { 0 } else { 10 };
+    // SAFETY: nice takes a number and no pointers.
+    unsafe { libc::nice(steps) };
+}
+
 /// Sends a signal to a process. Do not call this after waiting for the child, because its process id may have been reused.
 pub(super) fn signal(child: &Child, signal: libc::c_int) {
     // SAFETY: kill takes two numbers and no pointers.

@@ -71,8 +71,11 @@ impl Folder {
     /// uses it.
     pub fn lock(&self, data_dir: &Path) -> Result<File> {
         self.create()?;
-        if self.path.canonicalize().ok() == data_dir.canonicalize().ok() {
-            let message = "fork_dir must not be the data directory";
+        let [own, data_dir] =
+            [&*self.path, data_dir].map(|own| own.canonicalize().unwrap_or_default());
+        // The server clears or replaces the other folders there.
+        if own.starts_with(&data_dir) && !own.starts_with(data_dir.join(FOLDER)) {
+            let message = "fork_dir must be outside of the data directory, or be its folder forks";
             return Err(Failure::new(SqlState::InvalidParameterValue, message));
         }
         let lock = File::open(&self.path).map_err(|e| io("cannot open", &self.path, &e))?;

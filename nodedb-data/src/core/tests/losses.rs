@@ -165,6 +165,34 @@ fn a_damaged_file_gives_all_rows_or_a_refusal() {
 
 /// The file `synced` is as old as the log that is put back, so only the records can show the loss.
 #[test]
+fn an_accepted_loss_leaves_no_part_of_a_checkpointed_transaction() {
+    let mut machine = Machine::new(67, 4);
+    let mut node = with_collection(&mut machine, 2);
+    let row = |id: i64| (id, Some(encode(id, None, "row")));
+    let mut staged = node
+        .stage(&Vec::from_iter((0..ROWS as i64).map(row)))
+        .unwrap();
+    node.prepare(&staged).unwrap().unwrap();
+    let outcome = Outcome::Committed(node.decide(&staged).unwrap());
+    // Only the first core has applied it at the checkpoint.
+    let others = staged.cores.split_off(1);
+    node.finish_transaction(&staged, outcome).unwrap();
+    checkpoint(&mut node).unwrap();
+    staged.cores = others;
+    node.finish_transaction(&staged, outcome).unwrap();
+    commit(&mut node, 1);
+    let whole = files(&machine);
+    for core in 0..2 {
+        put_back(&machine, &whole);
+        machine.disk.replace(segment(core), Some(&[0; 4096][..]));
+        if accept(&machine).unwrap().is_ok() {
+            let rows = start(&mut machine).unwrap();
+            assert!(rows.is_multiple_of(ROWS), "core {core}: {rows}");
+        }
+    }
+}
+
+#[test]
 fn half_of_a_transaction_is_refused_without_a_durable_end() {
     let mut machine = Machine::new(62, 4);
     let (_, versions) = history(&mut machine);
