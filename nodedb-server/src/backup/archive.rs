@@ -141,10 +141,17 @@ fn check_space(backups: &NodeBackups) -> Result<()> {
     }
 }
 
-/// Takes a base, and gives it up if the disk becomes full.
+/// Takes a base, and gives it up if the disk becomes full. After a rotation of the key meanwhile, it takes it again.
 fn take_base(backups: &NodeBackups, task: &Task, contents: &Contents) -> Result<NewBase> {
     let wanted = || check_wanted(&task.cancelled).and_then(|()| check_space(backups));
-    backups.take_base(task, contents, &wanted)
+    loop {
+        let key = backups.keys.ids().first().copied();
+        let base = backups.take_base(task, contents, &wanted)?;
+        // The list of a base must show which key all its files need.
+        if backups.keys.ids().first() == key.as_ref() {
+            return Ok(base);
+        }
+    }
 }
 
 /// The failure of the last base, and the pause before the next one.

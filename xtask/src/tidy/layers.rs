@@ -50,7 +50,7 @@ const ORDERS: &[(&str, &str)] = &[
          shard verify backup salvage emit set core",
     ),
     ("nodedb-data/reactor", "pace executor io"),
-    ("nodedb-encryption", "key file sealed temporary"),
+    ("nodedb-encryption", "key xts file sealed temporary"),
     ("nodedb-control/dispatch", "collect route disk_quota"),
     (
         "nodedb-event",
