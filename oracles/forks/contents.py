@@ -10,9 +10,11 @@ import shutil
 import signal
 import time
 
+import psycopg
+
 from encryption.rolling import leader_of, wait_until_healthy
 from testbed import transfers
-from testbed.suite import value, wait
+from testbed.suite import connect, value, wait
 from testbed.transfers import Transfers, check_same, committed
 
 from .trial import column, create, free_ports, outcome, reset
@@ -20,6 +22,8 @@ from .trial import column, create, free_ports, outcome, reset
 BATCH = 5
 # A commit's timestamp and the clock of this process may differ by so much.
 CLOCK_SLACK_S = 0.05
+# Several times what the start of a fork takes.
+ALONE_S = 3
 
 
 def start(trial, *options):
@@ -172,6 +176,7 @@ def cluster(trial):
         end, expected[fork.url] = time.time(), committed(fork.url)
         assert needed <= expected[fork.url] and not expected[fork.url] & writers.after(end), fork
         if name == "first":
+            holder, first = leader, fork
             leader.kill()
             leader_of([node for node in nodes if node is not leader])
             leader.start()
@@ -181,6 +186,28 @@ def cluster(trial):
     for url, found in expected.items():
         check_same(committed(url), found, url)
         Transfers(trial, lambda url=url: url, side=1).advance(5)
+    # A node that restarts alone does not know the password yet.
+    trial.connect(leader_of(nodes).url()).execute("ALTER ROLE nodedb PASSWORD 'new'")
+    wait("the fork to ask for a password", lambda: admits(first, "new") and not admits(first, ""))
+    for node in nodes:
+        node.kill()
+    holder.start()
+    deadline = time.monotonic() + ALONE_S
+    while time.monotonic() < deadline:
+        assert not admits(first, ""), "the fork of a lone node admits its superuser without a password"
+        time.sleep(0.1)
+    for node in nodes:
+        if node is not holder:
+            node.start()
+    wait("the fork to start", lambda: admits(first, "new"))
+
+
+def admits(fork, password):
+    try:
+        connect(fork.url, password=password).close()
+        return True
+    except psycopg.OperationalError:
+        return False
 
 
 def retained_log(trial):

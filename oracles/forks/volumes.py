@@ -8,6 +8,7 @@ import shutil
 import struct
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from testbed import transfers
 from testbed.suite import Skipped, value, wait
@@ -182,7 +183,12 @@ def greedy_roles(trial):
     for _ in range(40):
         root.execute("INSERT INTO t VALUES (%b)", [trial.random.randbytes(1 << 20)])
     root.execute("CHECKPOINT")
-    # Forks leave the source 512 MB.
+    # Forks leave the source 512 MB. Half of the rest is enough for one copy, and not for two at the same time.
+    fill(volume, (512 + 130) << 20)
+    resets = [(trial.session(user="eve"), f"ALTER FORK {name} RESET") for name in "ab"]
+    with ThreadPoolExecutor() as pool:
+        outcomes = list(pool.map(lambda pair: outcome(*pair), resets))
+    assert "53100" in outcomes, outcomes
     fill(volume, (512 + 70) << 20)
     assert outcome(eve, "ALTER FORK a RESET") == "53100"
     sort = "SELECT repeat(md5(g::text), 60) FROM generate_series(1, 200000) g ORDER BY 1 OFFSET 199999"

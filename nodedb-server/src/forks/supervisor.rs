@@ -348,6 +348,9 @@ impl NodeForks {
 
     fn start_due(&self) {
         let (now_us, mut state, mut due) = (self.now_us(), self.lock(), Vec::new());
+        // A cluster node has no catalog until it hears of a commit. Until then it would hand over no password (F5).
+        let node = (state.source.as_ref()).and_then(|source| source.node.upgrade());
+        let knows_roles = node.is_some_and(|node| node.catalogs.shared().version() > 0);
         for (name, entry) in (state.forks.iter_mut()).filter(|(_, own)| own.reserved.is_none()) {
             let has_expired = entry.record.expires_us.is_some_and(|us| us <= now_us);
             if entry.process.poll(name).is_err() && entry.process.is_due() && !has_expired {
@@ -357,7 +360,7 @@ impl NodeForks {
         // One in each round keeps the round short.
         if let Some(name) = due
             .iter()
-            .find(|name| state.port_of(&state.forks[*name]).is_some())
+            .find(|name| knows_roles && state.port_of(&state.forks[*name]).is_some())
         {
             self.launch(state, name);
         }

@@ -34,6 +34,8 @@ pub(super) struct Reserved {
     pub cancelled: Arc<AtomicBool>,
     /// One sender for each `DROP FORK` that waits for its end. Nothing is ever sent.
     pub droppers: Vec<oneshot::Sender<()>>,
+    /// The size of the copy that is being made, once it is known.
+    claimed_bytes: u64,
 }
 
 /// The exclusive right to make one change to a fork. Dropping it takes the lock of the forks.
@@ -129,6 +131,7 @@ impl Reservation {
             change,
             cancelled: cancelled.clone(),
             droppers: Vec::new(),
+            claimed_bytes: 0,
         });
         Reservation {
             forks: forks.clone(),
@@ -232,15 +235,37 @@ impl Reservation {
         Ok(())
     }
 
+    /// Counts a copy of so many bytes against the share of the role that pays, together with that role's other copies, also
+    /// those in progress. Fails with 53100 if it exceeds the share, or does not fit.
+    fn claim(&self, bytes: u64) -> Result<()> {
+        let set = |entry: &mut Entry, bytes| {
+            if let Some(reserved) = &mut entry.reserved {
+                reserved.claimed_bytes = bytes;
+            }
+        };
+        let mut state = self.forks.lock();
+        let entry = state.forks.get_mut(&self.name);
+        let entry = entry.expect("a reserved fork stays in the list");
+        set(entry, bytes);
+        let payer = entry.record.payer;
+        let (mut copied, mut claimed) = (0, 0);
+        for own in state.forks.values().filter(|own| own.record.payer == payer) {
+            copied += own.record.copied_bytes;
+            claimed += own.reserved.as_ref().map_or(0, |own| own.claimed_bytes);
+        }
+        drop(state);
+        let checked = match payer {
+            Some(_) => self.forks.folder.check_room(claimed, Some(copied)),
+            None => self.forks.folder.check_room(bytes, None),
+        };
+        checked.inspect_err(|_| self.with_entry(|entry| set(entry, 0)))
+    }
+
     /// Makes a complete data directory beside the fork's own, and returns its record. Without `valid_us` the expiry stays.
     fn copy(&self, as_of: Option<AsOf>, valid_us: Option<i64>) -> Result<Record> {
         let (forks, folder) = (&self.forks, &self.forks.folder);
         let state = forks.lock();
         let (source, models) = (state.source.clone(), state.config.data_dir.join("models"));
-        let payer = state.forks[&self.name].record.payer;
-        let records = state.forks.values().map(|entry| &entry.record);
-        let of_payer = records.filter(|own| own.payer == payer);
-        let own_bytes = payer.map(|_| of_payer.map(|own| own.copied_bytes).sum());
         drop(state);
         let source = source.ok_or_else(shutdown::stopping)?;
         let (Some(node), Some(backups)) = (source.node.upgrade(), source.backups.upgrade()) else {
@@ -250,7 +275,7 @@ impl Reservation {
         let copied_bytes = Cell::new(0);
         let check_room = |bytes| {
             copied_bytes.set(bytes);
-            folder.check_room(bytes, own_bytes)
+            self.claim(bytes)
         };
         let target = ForkTarget {
             path: &path,
@@ -302,7 +327,14 @@ impl Reservation {
         self.exists = true;
         let (commit, is_cloned) = (record.commit, record.is_cloned);
         tracing::info!(fork = self.name, commit, is_cloned, "a fork was made");
-        self.with_entry(|entry| entry.record = record);
+        self.with_entry(|entry| {
+            entry.record = record;
+            // The record counts the copy from now on.
+            entry
+                .reserved
+                .iter_mut()
+                .for_each(|own| own.claimed_bytes = 0);
+        });
         Ok(())
     }
 
