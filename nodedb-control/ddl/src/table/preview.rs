@@ -61,12 +61,8 @@ pub fn preview<'a>(
             collection.refuse_partitioned("EXPLAIN ALTER TABLE")?;
         }
         let from = Sql::relation(table);
-        let total = count(
-            ddl,
-            &trial(ddl, collection),
-            &sql!("SELECT count(*) FROM {}", from),
-        )
-        .await?;
+        let all_rows = sql!("SELECT count(*) FROM {}", from);
+        let total = count(ddl, collection, &trial(ddl, collection), &all_rows).await?;
         let mut lines = vec![format!("Alter Table on {table}")];
         for operation in operations {
             super::array::check_operation(collection, operation)?;
@@ -111,8 +107,11 @@ fn trial(ddl: &DdlContext, table: &Collection) -> RunAs {
     ddl.validating(&table.name).trial()
 }
 
-async fn count(ddl: &DdlContext, run_as: &RunAs, query: &Sql) -> Result<u64> {
-    let row = run_as.first_row(&ddl.reader(), query).await?;
+/// Runs a query that counts rows of `table`. Routines run as those of the table's constraints do (S3).
+async fn count(ddl: &DdlContext, table: &Collection, run_as: &RunAs, query: &Sql) -> Result<u64> {
+    let row = run_as
+        .first_row(&ddl.reader().testing(table), query)
+        .await?;
     let number = row.map(|row| row.column(0).as_primitive::<Int64Type>().value(0));
     Ok(number.unwrap_or(0) as u64)
 }
@@ -272,10 +271,15 @@ impl Subject<'_> {
         columns.iter().map(name).collect()
     }
 
+    async fn count(&self, query: &Sql) -> Result<u64> {
+        let run_as = trial(self.ddl, self.collection);
+        count(self.ddl, self.collection, &run_as, query).await
+    }
+
     /// Rows that satisfy a condition.
     async fn rows_where(&self, condition: Sql) -> Result<u64> {
         let query = sql!("SELECT count(*) FROM {} WHERE {}", self.from, condition);
-        count(self.ddl, &trial(self.ddl, self.collection), &query).await
+        self.count(&query).await
     }
 
     async fn violations(&self, check: &Check) -> Result<u64> {
@@ -301,7 +305,7 @@ impl Subject<'_> {
             ),
             Sql::list(names.clone()),
         );
-        count(self.ddl, &trial(self.ddl, self.collection), &query).await
+        self.count(&query).await
     }
 
     async fn without_parent(&self, reference: &Reference) -> Result<u64> {
@@ -311,7 +315,8 @@ impl Subject<'_> {
         self.ddl.may_refer(to, &reference.to_columns)?;
         let run_as = trial(self.ddl, self.collection).with_table(&to.name);
         let rows = orphans(self.collection, self.from, reference, to);
-        count(self.ddl, &run_as, &sql!("SELECT count(*) {}", rows)).await
+        let query = sql!("SELECT count(*) {}", rows);
+        count(self.ddl, self.collection, &run_as, &query).await
     }
 
     async fn constraint(&self, added: &Constraint) -> Result<Prediction> {
@@ -458,7 +463,7 @@ impl Subject<'_> {
             Sql::list(self.names(&trial.reads))
         };
         let select = sql!("SELECT {} FROM {}", columns, self.from);
-        let mut context = self.ddl.reader();
+        let mut context = self.ddl.reader().testing(self.collection);
         let run_as = self.ddl.validating(&self.collection.name);
         let plan = run_as.plan(&mut context, &select, Vec::new())?;
         let mut failing = 0;
