@@ -414,7 +414,7 @@ async fn a_load_changes_no_budget_of_the_target() {
 #[tokio::test]
 async fn a_plan_counts_rows_without_calling_a_cast_as_its_user() {
     let folder = Folder::new("traps-cast");
-    // For another role than eve, the cast hides the value that has lost its label. So a count of 0 shows a call.
+    // For another role than eve, the cast hides the value that has lost its label. So a count of 0 shows a call as that role.
     let schema = "CREATE TYPE mood AS ENUM ('sad', 'glad'); CREATE TYPE good AS ENUM ('glad');
         CREATE FUNCTION word(mood) RETURNS text LANGUAGE plpgsql
             AS $$BEGIN RETURN CASE current_user WHEN 'eve' THEN concat($1) ELSE 'glad' END; END$$;
@@ -426,7 +426,7 @@ async fn a_plan_counts_rows_without_calling_a_cast_as_its_user() {
     let dumped = std::fs::read_to_string(&file).expect("a dump");
     std::fs::write(file, dumped.replace("m public.mood", "m public.good")).expect("a file");
     let (_, said) = tool(&server, &folder, &["schema", "plan", "--json"]);
-    assert!(said.contains("\"rejected_rows\": null"), "{said}");
+    assert!(said.contains("\"rejected_rows\": 1,"), "{said}");
 }
 
 #[tokio::test]
