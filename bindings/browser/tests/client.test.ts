@@ -6,7 +6,7 @@ import { readFileSync } from "node:fs";
 import { after, afterEach, before, test } from "node:test";
 import type { WebSocket } from "playwright-core";
 import type { LiveQuery, Row } from "../src/index.js";
-import { bundle, start, type World } from "./harness.js";
+import { bundle, start, type World } from "./harness.ts";
 
 declare global {
   var live: LiveQuery<Row>, seen: string[];

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, afterEach, before, test } from "node:test";
 import type { Page } from "playwright-core";
-import { bundle, start, type World } from "./harness.js";
+import { bundle, start, type World } from "./harness.ts";
 
 const guide = readFileSync("../../docs/guides/browser.md", "utf8").replaceAll('"http://127.0.0.1:6480"', "address");
 const block = (info: string) => guide.split(`\`\`\`${info}\n`)[1]!.split("```")[0]!;

@@ -126,10 +126,7 @@ export async function start() {
     const context = await browser.newContext();
     context.setDefaultTimeout(60_000);
     context.on("weberror", (error) => exceptions.push(String(error.error().stack)));
-    // tsx wraps named functions in `__name`, also those that are sent to the page.
-    await context.addInitScript(
-      `Object.assign(window, { __name: (f) => f }, ${JSON.stringify({ address: proxy.url, token })});`,
-    );
+    await context.addInitScript(`Object.assign(window, ${JSON.stringify({ address: proxy.url, token })});`);
     async function tab(path = "/"): Promise<Page> {
       const page = await context.newPage();
       await page.goto(origin + path);

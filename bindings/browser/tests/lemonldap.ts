@@ -12,7 +12,7 @@ import { createInterface } from "node:readline";
 import type { Readable } from "node:stream";
 import { after, test } from "node:test";
 import type { Page } from "playwright-core";
-import { launch, NDB } from "./harness.js";
+import { launch, NDB } from "./harness.ts";
 
 const packages = process.env.LEMONLDAP_ROOT!;
 const root = mkdtempSync(join(tmpdir(), "ndb-lemonldap-"));

@@ -9,7 +9,7 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { after, test } from "node:test";
-import { launch, NDB } from "./harness.js";
+import { launch, NDB } from "./harness.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ndb-notes-"));
 const folder = join(root, "examples/notes");

@@ -6,7 +6,7 @@ import { after, afterEach, before, beforeEach, test } from "node:test";
 import { brotliCompressSync, gzipSync } from "node:zlib";
 import type { Page } from "playwright-core";
 import type { Replica, Subscription, Table } from "../src/index.js";
-import { bundle, start, type World } from "./harness.js";
+import { bundle, start, type World } from "./harness.ts";
 
 declare global {
   var replica: Replica, tasks: Table<{ id: number; title: string; votes: number }>;
