@@ -5,10 +5,10 @@ import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { TOUR, type Tab } from "./harness";
-import { checkAccessibility, node, scenario } from "./scenario";
-import "./workspace";
-import "./forms";
+import { TOUR, type Tab } from "./harness.ts";
+import { checkAccessibility, node, scenario } from "./scenario.ts";
+import "./workspace.ts";
+import "./forms.ts";
 
 for (const [colorScheme, width] of [
   ["light", 1360],

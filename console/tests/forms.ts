@@ -5,8 +5,8 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { json } from "node:stream/consumers";
-import type { Tab } from "./harness";
-import { checkAccessibility, node, scenario } from "./scenario";
+import type { Tab } from "./harness.ts";
+import { checkAccessibility, node, scenario } from "./scenario.ts";
 
 /** Fills the fields of the open dialog, submits it, and waits until it has closed. */
 async function submit({ page, field }: Tab, values: Record<string, string> = {}) {

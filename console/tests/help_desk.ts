@@ -3,8 +3,8 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { quoteText } from "../src/sql/text";
-import { node, scenario } from "./scenario";
+import { quoteText } from "../src/sql/text.ts";
+import { node, scenario } from "./scenario.ts";
 
 const FOUND_MIN = 9;
 const { tickets, questions }: Record<"tickets" | "questions", [string, string][]> = JSON.parse(

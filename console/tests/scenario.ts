@@ -4,7 +4,7 @@ import axe from "axe-core";
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import type { BrowserContextOptions } from "playwright-core";
-import { start, type Tab } from "./harness";
+import { start, type Tab } from "./harness.ts";
 
 export const node = await start();
 after(node.stop);

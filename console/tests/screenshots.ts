@@ -1,6 +1,6 @@
 // Writes a picture of each page to the folder that is given: wide and light, and narrow and dark.
 
-import { start, TOUR } from "./harness";
+import { start, TOUR } from "./harness.ts";
 
 const node = await start();
 for (const [name, width, colorScheme] of [

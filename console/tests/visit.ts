@@ -1,7 +1,7 @@
 // Logs in to a running server and opens every page of the console. `oracles/security/traps.py` runs it.
-//   tsx tests/visit.ts URL USER PASSWORD TABLE
+//   node tests/visit.ts URL USER PASSWORD TABLE
 
-import { launch, serveFromDisk, TOUR } from "./harness";
+import { launch, serveFromDisk, TOUR } from "./harness.ts";
 
 const [url, user, password, table] = process.argv.slice(2) as [string, string, string, string];
 const browser = await launch();

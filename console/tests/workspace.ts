@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { restoreSettings } from "../src/ui/chart/settings";
-import { timeTicks } from "../src/ui/chart/ticks";
-import { node, scenario } from "./scenario";
+import { restoreSettings } from "../src/ui/chart/settings.ts";
+import { timeTicks } from "../src/ui/chart/ticks.ts";
+import { node, scenario } from "./scenario.ts";
 
 scenario("tabs keep their results, a saved query returns, and a link can only read", async (tab) => {
   const { page, visit, run, write, click, see, field, cell } = tab;

@@ -253,7 +253,7 @@ def tools(node, console):
     }
     if console:
         all_tools["console"] = program(
-            "npx", "tsx", "tests/visit.ts", http, "nodedb", PASSWORD, "admin.notes", cwd=f"{ROOT}/console"
+            "node", "tests/visit.ts", http, "nodedb", PASSWORD, "admin.notes", cwd=f"{ROOT}/console"
         )
     return all_tools
 

@@ -1,8 +1,8 @@
 // What a column's type means for showing its values.
 
 import { geoJSONToWkt } from "betterknown";
-import { toJson, type Value } from "../api/json";
-import { parseGeometry } from "./geometry";
+import { toJson, type Value } from "../api/json.ts";
+import { parseGeometry } from "./geometry.ts";
 
 export type Kind = "number" | "time" | "boolean" | "json" | "vector" | "geometry" | "array" | "text";
 

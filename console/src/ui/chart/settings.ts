@@ -1,7 +1,7 @@
 // What a chart shows. The types choose the first settings: lines over time, bars over texts, and points over numbers.
 
 import type { Column, Rows } from "../../api/query";
-import { kindOf } from "../../sql/values";
+import { kindOf } from "../../sql/values.ts";
 
 export const TYPES = ["Bars", "Stacked", "Line", "Points"] as const;
 export const AGGREGATES = { sum: "sum", average: "avg", minimum: "min", maximum: "max" } as const;
