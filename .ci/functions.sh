@@ -72,6 +72,15 @@ install_from_conda() { # install_from_conda PACKAGE VERSION [MORE…]
     micromamba create -q -y -p "$cache/nodedb-ci-$1-$2" -c conda-forge "$1=$2" "${@:3}"
 }
 
+use_node() { # puts the Node.js of `install_node` before an older one of the machine
+    PATH=$cache/nodedb-ci-nodejs-26/programs:$PATH
+}
+
+install_node() { # only three programs go on the PATH, because conda's bin/ also has openssl and others
+    local prefix=$cache/nodedb-ci-nodejs-26
+    install_from_conda nodejs 26 && mkdir "$prefix/programs" && ln -s "$prefix"/bin/{node,npm,npx} "$prefix/programs"
+}
+
 install_rust_tool() { # install_rust_tool NAME VERSION: conda-forge has a binary, and compiling takes several minutes
     has micromamba && install_from_conda "$1" "$2" && return
     CARGO_TARGET_DIR=$scratch/$1 cargo install --quiet --locked --root "$cache/nodedb-ci-$1-$2" "$1@$2"

@@ -5,7 +5,8 @@ compiler. The wheel and the package for Node.js each start a server, open an emb
 plain words on both. For the image no container engine is used: this program follows the last stage of the Dockerfile
 in such a system, and starts its entry point.
 
-It needs root, debootstrap, iproute2 and curl. It downloads Debian's packages, the npm package koffi, and a model.
+It needs root, debootstrap, iproute2 and curl. The packages for npm run with a copy of the Node.js on the PATH, which
+must be 26 or newer. It downloads Debian's packages, the npm package koffi, and a model.
 """
 
 import json
@@ -20,7 +21,7 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from clean_root import OUTSIDE, Root, minimal, with_languages
+from clean_root import OUTSIDE, Root, add_node, minimal, with_python
 
 HERE = Path(__file__).resolve().parent
 NAMES = json.loads((HERE / "names.json").read_text())
@@ -58,7 +59,7 @@ import {{ connect }} from "{NAMES["browser"]}";
 const module = new WebAssembly.Module(readFileSync("node_modules/{NAMES["browser"]}/dist/replica.wasm"));
 console.log(typeof connect, typeof new WebAssembly.Instance(module).exports.push_request);
 """
-NPM_INSTALL = "echo {} >package.json && npm install --no-audit --no-fund"
+NPM_INSTALL = "echo {} >package.json && npm install --engine-strict --no-audit --no-fund"
 
 
 def expect(what: str, found, wanted):
@@ -81,7 +82,7 @@ def application(work: Path, packages: list[Path], program: str, text: str) -> Ro
     """A system in which an ordinary user has the packages and a program in the working directory."""
     if not packages:
         raise SystemExit("failed: the package is missing")
-    root = with_languages().copy(work / "root")
+    root = with_python().copy(work / "root")
     root.path("app").mkdir()
     os.chown(root.path("app"), 1000, 1000)
     for package in packages:
@@ -124,6 +125,7 @@ def wheel(dist: Path, work: Path):
 
 def node(dist: Path, work: Path):
     root = application(work, npm_files(dist, "node"), "search.mjs", NODE)
+    add_node(root)
     root.run(f"{NPM_INSTALL} ./*.tgz")
     expect_notices(root, f"node_modules/{NAMES['node']}", "tokio")
     expect_searches(root, "npx --no ndb", "node search.mjs")
@@ -131,6 +133,7 @@ def node(dist: Path, work: Path):
 
 def browser(dist: Path, work: Path):
     root = application(work, npm_files(dist, "browser"), "load.mjs", BROWSER)
+    add_node(root)
     root.run(f"{NPM_INSTALL} --offline ./*.tgz")
     expect_notices(root, f"node_modules/{NAMES['browser']}", "serde")
     expect("its script and its WebAssembly module load", root.run("node load.mjs").strip(), "function function")

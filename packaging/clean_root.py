@@ -5,6 +5,7 @@ ids, so nothing that it starts outlives it. It shares the network of this machin
 """
 
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -77,9 +78,25 @@ def minimal() -> Root:
     return cached("minimal", make)
 
 
-def with_languages() -> Root:
-    """The minimal system with Debian's Python and Node.js."""
+def with_python() -> Root:
+    """The minimal system with Debian's Python, and the libraries that Node.js needs."""
     base = minimal()
     install = "apt-get install --yes --no-install-recommends -o Dpkg::Options::=--force-unsafe-io"
-    script = f"apt-get update && {install} ca-certificates python3-venv nodejs npm && apt-get clean"
-    return cached("languages", lambda folder: base.copy(folder).run(script))
+    script = f"apt-get update && {install} ca-certificates python3-venv libatomic1 && apt-get clean"
+    return cached("python", lambda folder: base.copy(folder).run(script))
+
+
+def add_node(root: Root):
+    """Copies the Node.js and the npm on the PATH to /usr/local, because the Node.js of Debian 12 is too old."""
+    if not (shutil.which("node") and shutil.which("npm")):
+        raise SystemExit("failed: put node and npm on the PATH")
+    node = Path(subprocess.check_output(["node", "--print", "process.execPath"], text=True).strip())
+    shutil.copy(node, root.path("usr/local/bin/node"))
+    # The build of conda-forge loads its libraries from ../lib.
+    for library in map(Path, re.findall(r"=> (/.*) \(", subprocess.check_output(["ldd", node], text=True))):
+        if library.parent.resolve() == node.parents[1] / "lib":
+            shutil.copy(library, root.path("usr/local/lib"))
+    npm = Path(shutil.which("npm")).resolve().parents[1]
+    shutil.copytree(npm, root.path("usr/local/lib/node_modules/npm"))
+    for name in ["npm", "npx"]:
+        root.path(f"usr/local/bin/{name}").symlink_to(f"../lib/node_modules/npm/bin/{name}-cli.js")
