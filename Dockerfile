@@ -1,7 +1,7 @@
 # docker build --tag nodedb .
 # docs/guides/installing.md says how to run the image.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \

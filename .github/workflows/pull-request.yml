@@ -21,12 +21,15 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests use io_uring and mount small file systems, which Docker forbids by default.
       options: --privileged
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: rustup component add clippy rustfmt
       - run: .ci/run ${{ matrix.steps }}

@@ -24,15 +24,15 @@ jobs:
         run: >-
           docker run --rm --volume "$PWD:/source" --workdir /source
           --env SOURCE_DATE_EPOCH="$(git log -1 --format=%ct)"
-          rust:1.95-bookworm sh -c 'rustup component add llvm-tools && cargo xtask dist --pgo --out dist tarball debian wheel node'
+          rust:1.100-bookworm sh -c 'rustup component add llvm-tools && cargo xtask dist --pgo --out dist tarball debian wheel node'
       - name: Check that the tag names this version
         run: ls dist/*-"${GITHUB_REF_NAME#v}-$(uname -m)"-linux.tar.gz
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - name: Build the browser SDK and the image
         env:
-          RUSTUP_TOOLCHAIN: "1.95"
+          RUSTUP_TOOLCHAIN: "1.100"
           CARGO_TARGET_DIR: ${{ runner.temp }}/target
         run: |
           sudo chown --recursive "$USER" dist
@@ -44,7 +44,7 @@ jobs:
           sudo apt-get update
           sudo apt-get install --yes debian-archive-keyring debootstrap lintian systemd-container
           sudo packaging/check dist
-          sudo python3 -B packaging/check_clean.py dist
+          sudo env "PATH=$PATH" python3 -B packaging/check_clean.py dist
       - name: Start the image
         timeout-minutes: 5
         run: |

@@ -152,7 +152,7 @@ impl Clock {
             &self.last
         };
         let previous = counter
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |last| {
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |last| {
                 Some(wall.max(last + 1) + count - 1)
             })
             .unwrap_or_else(|unchanged| unchanged);

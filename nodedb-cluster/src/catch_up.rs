@@ -81,6 +81,12 @@ impl Holds {
         }
     }
 
+    /// Whether a snapshot is being sent to this node.
+    pub fn is_sending(&self, node: NodeId) -> bool {
+        let all = lock(&self.0);
+        all.get(&node).is_some_and(|hold| hold.senders > 0)
+    }
+
     /// Whether the leader has stopped retaining Raft log entries for this node, because the disk had no room for them.
     pub fn is_abandoned(&self, node: NodeId) -> bool {
         let all = lock(&self.0);

@@ -21,6 +21,7 @@ use crate::ancestry::OUTDATED;
 use crate::history::contradicted;
 use crate::identity::random;
 use crate::link::{Body, Command, Link};
+use crate::roles::Roles;
 use crate::shared::{Event, LEASE, Shared};
 use crate::types::{Entry, LeaderId, NodeId, Position, lock};
 
@@ -86,7 +87,7 @@ impl Driver {
         let (shared, wake) = (self.shared.clone(), self.link.ends().wake.clone());
         let woken = crate::watch::watch(wake.clone())?;
         let mut committed = shared.committed.subscribe();
-        let mut roles = shared.raft().server_metrics();
+        let mut roles = Roles::new(shared.raft());
         // reason: the lease runs out, and cores publish their progress, without a wake-up.
         let mut timer = std::pin::pin!(tokio::time::sleep(POLL));
         let ended = loop {
@@ -123,9 +124,7 @@ impl Driver {
                     ready.clear_ready();
                     wake.drain();
                 }
-                Ok(()) = openraft::async_runtime::WatchReceiver::changed(&mut roles) => {
-                    self.looked -= POLL;
-                }
+                true = roles.changed() => self.looked -= POLL,
                 () = shared.progress.wanted.notified() => {}
             }
             wake.awake();

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use nodedb_types::{Failure, SqlState};
 use openraft::ChangeMembers;
-use openraft::async_runtime::WatchReceiver;
 use tokio::task::{AbortHandle, JoinHandle};
 
+use crate::roles::Roles;
 use crate::shared::{Event, LEASE, Shared};
 use crate::stall::{Leading, is_majority};
 use crate::transport::{Client, open_spare};
@@ -36,7 +36,7 @@ const COUNTS_PER_REQUEST: usize = 48;
 /// Runs the node's periodic cluster work. `log_bytes_max` is the amount of log that is kept for nodes that are behind.
 pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
     let mut polls: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
-    let mut roles = shared.raft().server_metrics();
+    let mut roles = Roles::new(shared.raft());
     let (mut saved, mut may_elect) = (Instant::now(), false);
     // The last entry that was committed in the round before.
     let mut committed = u64::MAX;
@@ -307,7 +307,9 @@ async fn change_members(shared: Arc<Shared>, committed: u64) {
             .get_node(&m.id)
             .is_some_and(|n| n.address != m.record.address)
     };
-    let moved = members.iter().filter(has_moved);
+    // openraft starts a snapshot again when the receiver's record changes, so its new address is logged afterwards.
+    let may_change = |m: &&Member| !shared.snapshots.holds.is_sending(m.id);
+    let moved = members.iter().filter(has_moved).filter(may_change);
     let moved: BTreeMap<_, _> = moved.map(|m| (m.id, m.record.clone())).collect();
     if !moved.is_empty() {
         change(&shared, ChangeMembers::SetNodes(moved)).await;

@@ -31,7 +31,7 @@ use crate::version::too_old;
 use crate::wire::{self, ClientAddresses, Member, Purpose, Request, Response, Rotation, Stream};
 use crate::{check, greeting, monitor, rotation, serve, snapshot};
 
-/// openraft ticks five times as often. At 100 ms that costs an idle node 1 % of a processor.
+/// The interval between heartbeats. Several fit into a lease, so a late one does not end the tenure.
 const HEARTBEAT_MS: u64 = 200;
 /// How long a node that stops waits for its successor to take over.
 const HANDOVER_MAX: Duration = Duration::from_secs(1);
@@ -132,7 +132,7 @@ fn raft_config() -> openraft::Config {
         enable_leader_restore: Some(false),
         // An outdated follower gets its lost entries again. It does not vote meanwhile (R9).
         allow_log_reversion: Some(true),
-        backoff: "50ms 100ms 200ms".to_owned(),
+        backoff: Some("50ms 100ms 200ms".to_owned()),
         ..openraft::Config::default()
     }
 }

@@ -1,8 +1,8 @@
 //! The idle connections to another node.
 //!
-//! openraft asks for a new client for each vote, and gives the vote half a second. On a slow network or a busy machine,
-//! the TCP and TLS handshakes alone take longer, and no election would ever end. So all clients of a node share its
-//! connections, and the monitor opens spare ones in advance.
+//! openraft asks for a new client for each vote, and an election lasts half a second to a second. On a slow network or a
+//! busy machine, the TCP and TLS handshakes alone take longer, and no election would ever end. So all clients of a node
+//! share its connections, and the monitor opens spare ones in advance.
 //!
 //! Connections are used in turn. The monitor's status requests thus keep each of them alive, and detect broken ones.
 //! Connections with retired keys are replaced one by one, while they still work.

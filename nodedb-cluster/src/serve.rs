@@ -8,7 +8,7 @@ use std::time::Duration;
 use nodedb_bridge::budget::descriptors::{self, Eviction, Opening, Openings};
 use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::budget::share::Claimant;
-use openraft::raft::{AppendEntriesResponse, VoteResponse};
+use openraft::raft::VoteResponse;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::Acceptor;
@@ -17,6 +17,7 @@ use crate::ancestry::OUTDATED;
 use crate::identity::{ANY_GENERATION, fingerprint, generation_of};
 use crate::keyring::{Credential, FIRST_GENERATION, Trust, newest_in};
 use crate::link::closed_timestamp;
+use crate::messages::AppendResponse;
 use crate::shared::{Event, LAGGING, LEASE, Shared, not_of};
 use crate::tenures::Tenures;
 use crate::transport::Client;
@@ -29,6 +30,8 @@ use crate::{check, monitor, rotation, snapshot};
 
 /// A connection without a request for so long is closed. Its other end may be gone.
 const IDLE_MAX: Duration = Duration::from_secs(60);
+/// Once a write to the Raft log has taken this long, the answers to heartbeats wait for it.
+const SLOW_WRITE: Duration = Duration::from_millis(200);
 const NODES_MAX: usize = 16;
 /// Before a transfer, the new leader must apply the committed entries within this time.
 const SUCCESSOR_LAG_MAX: Duration = Duration::from_secs(5);
@@ -211,7 +214,7 @@ async fn refusal(shared: &Shared, request: &Request) -> Option<Response> {
     if let Err(refusal) = shared.ancestry.may_follow(vote.leader_id) {
         return Some(match (refusal.vote(), request) {
             (Some(later), Request::Append(_)) => {
-                Response::Append(AppendEntriesResponse::HigherVote(later))
+                Response::Append(AppendResponse::HigherVote(later))
             }
             _ => Response::Refused(OUTDATED.to_owned()),
         });
@@ -251,15 +254,24 @@ async fn answer(
         return Ok(refusal);
     }
     Ok(match request {
-        Request::Append(r) => Response::Append(raft.append_entries(r).await.map_err(E::other)?),
-        // Before its restart this node may have extended a leader's lease, which openraft has forgotten.
+        Request::Append(r) => {
+            let result = raft.append_entries(r).await.map_err(E::other)?;
+            // openraft answers heartbeats while the disk is full or stalled. A leader whose majority cannot store entries
+            // would then keep its lease, and its clients would wait without end.
+            if result.is_ok() && shared.log.busy_for() > SLOW_WRITE {
+                shared.log.flushed().await?;
+            }
+            Response::Append(result.into())
+        }
+        // Before its restart this node may have extended a leader's lease. openraft assumes that only if the saved
+        // vote names a leader, and the files may be an older copy.
         Request::Vote(r) | Request::PreVote(r)
-            if shared.profile.started.elapsed() < LEASE && !r.leadership_transfer =>
+            if shared.profile.started.elapsed() < LEASE && !r.is_transfer =>
         {
             Response::Refused("the node has just started".to_owned())
         }
-        Request::Vote(r) => Response::Vote(raft.vote(r).await.map_err(E::other)?),
-        Request::PreVote(r) => Response::Vote(raft.pre_vote(r).await.map_err(E::other)?),
+        Request::Vote(r) => Response::Vote(raft.vote(r.into()).await.map_err(E::other)?),
+        Request::PreVote(r) => Response::Vote(raft.pre_vote(r.into()).await.map_err(E::other)?),
         Request::TransferLeader(r) => {
             Response::TransferLeader(raft.handle_transfer_leader(r).await.map_err(E::other)?)
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, RaftNetworkFactory, RaftNetworkV2};
@@ -16,14 +16,16 @@ use tokio::sync::{mpsc, oneshot};
 use crate::ancestry::OUTDATED;
 use crate::link::{Body, Command};
 use crate::machine::Snapshot;
+use crate::messages::AppendResponse;
 use crate::pool::Pool;
 use crate::shared::Shared;
 use crate::snapshot;
-use crate::types::{Entry, LeaderId, NodeId, Position, Types, Vote, lock};
+use crate::types::{Entry, LeaderId, NodeId, Position, Types, Vote, invalid, lock};
 use crate::version::NodeRecord;
 use crate::wire::{self, Purpose, Request, Response, within};
 
 /// The time for an answer. After that the connection is given up: TCP would take long to recover from a partition.
+/// openraft cancels no request, so only the timeouts here end one.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// The longest silence after a request that appends entries, which the other node must receive and sync to disk.
 const APPEND_MAX: Duration = Duration::from_secs(5);
@@ -68,8 +70,8 @@ impl Client {
 
     /// Takes the large entries of earlier leaders out of a request, if the follower has them.
     ///
-    /// A new leader finds the end of a follower's log by sending entries from the middle of its own. On links that drop
-    /// large packets it would never get as far as a small write.
+    /// If a follower lacks a new leader's last entries, the leader finds the end of its log by sending entries from the
+    /// middle of its own. On links that drop large packets it would never get as far as a small write.
     async fn trim(&self, request: &mut AppendEntriesRequest<Types>) -> io::Result<()> {
         let is_earlier = |entry: &Entry| entry.log_id.leader_id != request.vote.leader_id;
         let entries = &request.entries;
@@ -83,7 +85,10 @@ impl Client {
             entries: Vec::new(),
             leader_commit: None,
         });
-        if matches!(self.ask(question).await?, Response::Append(answer) if answer.is_success()) {
+        if matches!(
+            self.ask(question).await?,
+            Response::Append(AppendResponse::Success)
+        ) {
             request.prev_log_id = prev_log_id;
             request.entries.drain(..=at);
         }
@@ -157,7 +162,7 @@ async fn call(shared: &Shared, target: NodeId, request: &Request) -> io::Result<
             let first = append.entries[0].log_id.index;
             let received = |bytes| lock(stall).note_receipt(target, first, bytes, Instant::now());
             let response = wire::ask_steadily(stream, request, APPEND_MAX, received).await;
-            if matches!(&response, Ok(Response::Append(answer)) if answer.is_success()) {
+            if matches!(&response, Ok(Response::Append(AppendResponse::Success))) {
                 lock(stall).note_progress(target, Instant::now());
             }
             response
@@ -193,7 +198,7 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         mut request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         if !request.entries.is_empty() && self.shared.snapshots.holds.is_abandoned(self.target) {
             // openraft keeps the entries of a stream that has not failed.
             return Err(unreachable(io::ErrorKind::StorageFull.into()).into());
@@ -202,10 +207,14 @@ impl RaftNetworkV2<Types> for Client {
             // The others elect a leader only when they hear nothing from this one.
             return Err(unreachable(io::ErrorKind::NotConnected.into()).into());
         }
+        // The result refers to the request as openraft has made it.
+        let (previous, last) = (request.prev_log_id, request.last_log_id());
         self.trim(&mut request).await.map_err(unreachable)?;
         let response = self.ask(Request::Append(request)).await;
         match response.map_err(unreachable)? {
-            Response::Append(response) => Ok(response),
+            Response::Append(response) => response.into_result(previous, last).ok_or_else(|| {
+                unreachable(invalid("the response does not match the entries")).into()
+            }),
             other => Err(unreachable(other.unexpected()).into()),
         }
     }
@@ -215,7 +224,7 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(request.vote.leader_id, Request::Vote(request))
+        self.ask_vote(request.vote.leader_id, Request::Vote(request.into()))
             .await
     }
 
@@ -224,7 +233,7 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(request.vote.leader_id, Request::PreVote(request))
+        self.ask_vote(request.vote.leader_id, Request::PreVote(request.into()))
             .await
     }
 

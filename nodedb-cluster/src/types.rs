@@ -107,8 +107,9 @@ pub fn version_needed(entry: &Entry) -> u16 {
 }
 
 /// Serializes `value` with the `postcard` crate, appends the bytes to `out`, and returns `out`.
-pub fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, out).expect("all sequences have a length")
+pub fn encode<T: Serialize>(value: &T, mut out: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(value, &mut out).expect("all sequences have a length");
+    out
 }
 
 pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {

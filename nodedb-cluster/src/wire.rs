@@ -5,8 +5,8 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteResponse,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,7 @@ use crate::ancestry::AncestryReport;
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::link::Blob;
+use crate::messages::{AppendResponse, Candidacy};
 use crate::tenures::Tenures;
 use crate::types::{NodeId, Position, Types, Vote, decode, encode, invalid};
 use crate::version::{Generation, NodeRecord, OLDEST, Release};
@@ -142,8 +143,8 @@ pub type TableDigest = (u16, u32, u64, u64, u64);
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     Append(AppendEntriesRequest<Types>),
-    Vote(VoteRequest<Types>),
-    PreVote(VoteRequest<Types>),
+    Vote(Candidacy),
+    PreVote(Candidacy),
     TransferLeader(TransferLeaderRequest<Types>),
     /// Starts the transfer of a Raft snapshot. The receiver answers with [`Response::Staged`], which says how many pieces
     /// it already has. The sender then sends the remaining [`Piece`]s and waits for a final response.
@@ -176,7 +177,7 @@ pub enum Request {
 
 #[derive(Serialize, Deserialize)]
 pub enum Response {
-    Append(AppendEntriesResponse<Types>),
+    Append(AppendResponse),
     Vote(VoteResponse<Types>),
     TransferLeader(TransferLeaderResponse<Types>),
     /// The reply to the start of a Raft snapshot transfer. It holds the number of pieces that the receiver already has, so

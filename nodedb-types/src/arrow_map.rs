@@ -137,7 +137,7 @@ pub fn field(name: &str, data_type: &DataType, nullable: bool) -> Field {
     if !needs_metadata {
         return field;
     }
-    field.with_metadata([(TYPE_KEY.to_owned(), data_type.unrounded().spelling())].into())
+    field.with_metadata([(TYPE_KEY, data_type.unrounded().spelling())])
 }
 
 /// Returns the SQL type of an Arrow field. It is read from the field's metadata if present, and otherwise inferred from

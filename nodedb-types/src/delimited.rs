@@ -203,8 +203,8 @@ impl Dialect {
 /// How many bytes at the front are none of these.
 fn run_without(bytes: &[u8], special: [u8; 4]) -> usize {
     let is_special = |byte: &u8| special.contains(byte);
-    let has_none = |run: &&[u8]| !run.iter().fold(false, |any, byte| any | is_special(byte));
-    let plain = bytes.chunks_exact(RUN).take_while(has_none).count() * RUN;
+    let has_none = |run: &&[u8; RUN]| !run.iter().fold(false, |any, byte| any | is_special(byte));
+    let plain = bytes.as_chunks().0.iter().take_while(has_none).count() * RUN;
     let rest = &bytes[plain..];
     plain + rest.iter().position(is_special).unwrap_or(rest.len())
 }

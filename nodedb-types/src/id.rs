@@ -17,36 +17,66 @@ macro_rules! id {
     };
 }
 
-id!(/// A collection, system or user. User collections start at [`CollectionId::FIRST_USER`].
-    CollectionId(u32));
-id!(/// An index of a collection; unique in the database.
-    IndexId(u32));
-id!(/// A change stream; unique in the database.
-    StreamId(u32));
-id!(/// A sequence; unique in the database.
-    SequenceId(u32));
-id!(/// A database of the node.
-    DatabaseId(u32));
-id!(/// A role; unique in the database.
-    RoleId(u32));
-id!(/// A schema that a user has created; unique in the database.
-    NamespaceId(u32));
-id!(/// A shard: the unit of everything durable. Fixed in number for the life of a data directory.
-    ShardId(u16));
-id!(/// A data plane thread of this run. `core = shard mod cores`.
-    CoreId(u16));
-id!(/// A commit timestamp: above the previous one, and at least `unix_ms << 16`. Zero is before everything.
-    CommitTs(u64));
-id!(/// A position in one shard's log. Internal; users see [`CommitTs`].
-    Lsn(u64));
-id!(/// Version of a collection's schema, one up with every change to it.
-    SchemaVersion(u32));
-id!(/// A client session of this run.
-    SessionId(u64));
-id!(/// Who wrote a row. Zero is the system itself.
-    ActorId(u32));
-id!(/// A transaction. Drawn from the commit clock, so none returns after a restart.
-    TxnId(u64));
+id!(
+    /// A collection, system or user. User collections start at [`CollectionId::FIRST_USER`].
+    CollectionId(u32)
+);
+id!(
+    /// An index of a collection; unique in the database.
+    IndexId(u32)
+);
+id!(
+    /// A change stream; unique in the database.
+    StreamId(u32)
+);
+id!(
+    /// A sequence; unique in the database.
+    SequenceId(u32)
+);
+id!(
+    /// A database of the node.
+    DatabaseId(u32)
+);
+id!(
+    /// A role; unique in the database.
+    RoleId(u32)
+);
+id!(
+    /// A schema that a user has created; unique in the database.
+    NamespaceId(u32)
+);
+id!(
+    /// A shard: the unit of everything durable. Fixed in number for the life of a data directory.
+    ShardId(u16)
+);
+id!(
+    /// A data plane thread of this run. `core = shard mod cores`.
+    CoreId(u16)
+);
+id!(
+    /// A commit timestamp: above the previous one, and at least `unix_ms << 16`. Zero is before everything.
+    CommitTs(u64)
+);
+id!(
+    /// A position in one shard's log. Internal; users see [`CommitTs`].
+    Lsn(u64)
+);
+id!(
+    /// Version of a collection's schema, one up with every change to it.
+    SchemaVersion(u32)
+);
+id!(
+    /// A client session of this run.
+    SessionId(u64)
+);
+id!(
+    /// Who wrote a row. Zero is the system itself.
+    ActorId(u32)
+);
+id!(
+    /// A transaction. Drawn from the commit clock, so none returns after a restart.
+    TxnId(u64)
+);
 
 impl CollectionId {
     /// The lowest id of a user's collection. Lower ids belong to system collections, whose schemas are compiled in.

@@ -95,7 +95,7 @@ fn closures<'a>(symbols: &'a str, owner: &str) -> Vec<(u64, &'a str)> {
         let is_wanted = ["t", "T"].contains(&kind)
             && name.trim_start_matches('<').starts_with(owner)
             && name.contains("{closure");
-        Some((u64::from_str_radix(size, 16).ok()?, name)).filter(|_| is_wanted)
+        is_wanted.then_some((u64::from_str_radix(size, 16).ok()?, name))
     };
     let mut found: Vec<_> = symbols.lines().filter_map(closure).collect();
     found.sort_unstable_by(|a, b| b.cmp(a));

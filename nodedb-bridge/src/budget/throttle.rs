@@ -48,7 +48,7 @@ impl CpuLimit {
         let next = |reserved_ns| Some(now_ns + backlog(reserved_ns));
         let (Ok(before_ns) | Err(before_ns)) =
             self.reserved_ns
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, next);
         backlog(before_ns).saturating_sub(BURST_NS)
     }
 }

@@ -58,7 +58,7 @@ impl DailyBytes {
             needed_bytes.store(0, Relaxed);
         }
         let next = |full_ns| self.rate.take(full_ns, bytes, now_ns);
-        let is_taken = full_ns.fetch_update(Relaxed, Relaxed, next).is_ok();
+        let is_taken = full_ns.try_update(Relaxed, Relaxed, next).is_ok();
         if !is_taken && earlier_bytes >= ROW_BYTES_MAX as u64 {
             // The rest of the transaction is unknown. With a margin, few attempts find its size.
             needed_bytes.store(
@@ -72,7 +72,7 @@ impl DailyBytes {
     fn refund(&self, bytes: u64) {
         let earlier = |full_ns: u64| Some(self.rate.refund(full_ns, bytes));
         // The function never refuses.
-        let _ = self.written.full_ns.fetch_update(Relaxed, Relaxed, earlier);
+        let _ = self.written.full_ns.try_update(Relaxed, Relaxed, earlier);
     }
 }
 

@@ -42,7 +42,7 @@ pub fn print(data_dir: &Path, key: &KeyOptions, url: Option<&str>) -> Result<()>
     };
     let mut table = Table::new();
     table
-        .load_preset(presets::NOTHING)
+        .load_style(presets::NOTHING)
         .set_header(HEADER)
         .add_rows(rows);
     writeln!(std::io::stdout(), "{}", table.trim_fmt())?;

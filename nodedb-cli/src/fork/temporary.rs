@@ -7,7 +7,6 @@
 //! The tools write to a fork without asking. Behind a tunnel, in a cluster or after an expiry, its port may belong to another
 //! server. So a new connection counts only if the server there has the fork's name.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -103,7 +102,7 @@ async fn send(source: &Url, action: &Action) -> Result<()> {
     action.send(&client).await.map(drop)
 }
 
-async fn renew(source: &Url, name: &str) -> Infallible {
+async fn renew(source: &Url, name: &str) -> ! {
     let renewal = Action::Renew {
         name: name.to_owned(),
         valid_for: LEASE.to_owned(),

@@ -222,7 +222,7 @@ impl Grid {
             shown.iter().map(cell).collect()
         };
         let mut table = Table::new();
-        table.load_preset(UTF8_FULL_CONDENSED);
+        table.load_style(UTF8_FULL_CONDENSED);
         table.set_header(line(names));
         for (at, row) in self.head.iter().enumerate() {
             if gap == Some(at) {

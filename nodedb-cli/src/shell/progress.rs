@@ -1,7 +1,6 @@
 //! A line on standard error that shows how a long statement is doing. It is drawn only on a terminal.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
@@ -33,18 +32,18 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Keeps redrawing the progress line until the future is dropped.
-    pub async fn run(&self, client: &Client) -> Infallible {
+    pub async fn run(&self, client: &Client) -> ! {
         if !io::stderr().is_terminal() || super::editor::is_dumb() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         let begin = Instant::now();
         // reason: a quick statement needs no progress.
         tokio::time::sleep(DELAY).await;
-        let (_, never) = tokio::join!(self.follow_job(client), self.redraw(begin));
-        never
+        let both = futures::future::join(self.follow_job(client), self.redraw(begin));
+        both.await.1
     }
 
-    async fn redraw(&self, begin: Instant) -> Infallible {
+    async fn redraw(&self, begin: Instant) -> ! {
         let mut frame = 0;
         while !self.is_hidden.get() {
             frame = (frame + 1) % SPINNER.len();

@@ -135,7 +135,7 @@ async fn a_fork_under_writes_has_whole_transactions_and_current_views() {
         rows(&client, sql).await;
     }
     let writing = async {
-        for n in 0_u32.. {
+        for n in 0..=u32::MAX {
             let (from, to) = (n % 20, (n * 7 + 1) % 20);
             let transfer = format!(
                 "UPDATE accounts SET balance = balance - 1 WHERE id = {from}; \

@@ -354,7 +354,14 @@ impl RaftLog {
         lock(&self.0.progress.busy_since).map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// The caller holds the state's lock, so that jobs are in the order of their offsets.
+    /// Waits until all earlier writes are durable.
+    pub async fn flushed(&self) -> io::Result<()> {
+        let (done, durable) = durable();
+        self.submit(Vec::new(), Vec::new(), done);
+        durable.wait().await
+    }
+
+    /// The caller holds the state's lock, so that jobs are in the order of their offsets. A job without writes needs none.
     fn submit(&self, writes: Vec<Write>, remove: Vec<u32>, done: Done) {
         let job = Job {
             writes,

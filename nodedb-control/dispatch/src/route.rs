@@ -163,7 +163,7 @@ impl Dispatcher {
         if missing == usize::from(self.cores()) {
             self.keep_apart();
         }
-        let mut readers: SmallVec<[Option<ReplyReader>; 4]> = SmallVec::with_capacity(missing);
+        let mut readers: SmallVec<Option<ReplyReader>, 4> = SmallVec::with_capacity(missing);
         for core in self.all_cores().filter(is_asked) {
             let buffers = spare.borrow_mut().pop().unwrap_or_default();
             let op = Op::Seek(seek.clone(), buffers);

@@ -136,7 +136,9 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
             })?
         }
         _ if let Some(domain) = standard_domain(declared) => domain.data_type,
-        T::Custom(name, modifiers) => return custom(name, modifiers),
+        T::Custom(name, modifiers) => {
+            return custom(name, &Vec::from_iter(modifiers.iter().map(modifier)));
+        }
         other => return Err(Failure::unsupported(format!("the type {other}"))),
     })
 }
@@ -172,6 +174,14 @@ pub(crate) fn characters(length: Option<&ast::CharacterLength>) -> Result<Option
                     "length for type varchar must be between 1 and 10485760",
                 )
             }),
+    }
+}
+
+/// The text of a type modifier. A string loses its quotes.
+fn modifier(written: &ast::TypeModifier) -> String {
+    match written {
+        ast::TypeModifier::Identifier(name) => name.to_string(),
+        ast::TypeModifier::Number(text, _) | ast::TypeModifier::String(text) => text.clone(),
     }
 }
 

@@ -152,7 +152,7 @@ pub(crate) fn binding_hash(certificate: &[u8]) -> Option<Vec<u8>> {
     deprecated,
     reason = "it lacks post-quantum key exchange; the provider that has it takes minutes to compile"
 )]
-pub(crate) fn provider() -> CryptoProvider {
+pub fn provider() -> CryptoProvider {
     crypto::ring::default_provider()
 }
 

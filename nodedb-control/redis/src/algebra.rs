@@ -18,9 +18,9 @@ pub type Scored = Vec<(Bytes, f64)>;
 
 /// Pairs the members and scores of a reply `WITHSCORES`.
 pub fn scored(texts: &[Bytes]) -> Scored {
-    let pairs = texts.chunks_exact(2);
+    let pairs = texts.as_chunks().0.iter();
     pairs
-        .map(|pair| (pair[0].clone(), float(&pair[1]).unwrap_or(0.0)))
+        .map(|[member, score]| (member.clone(), float(score).unwrap_or(0.0)))
         .collect()
 }
 

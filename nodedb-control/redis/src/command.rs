@@ -6,7 +6,7 @@ use bytes::Bytes;
 use nodedb_bridge::key_operation::{KeyOperation, KeyRow, KeyRows, ListedRow, Stop};
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::{Failure, SqlState, budget};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::data_types::{bitmaps, hashes, hyperloglog, lists, sets, sorted_sets, streams, strings};
 use super::keys::{Answer, Halt, ITEMS, Keys, Kind, SCORES, is_shortened, place, wrong_type};
@@ -281,7 +281,7 @@ pub struct Step {
 }
 
 /// The steps of one Redis command, each of which works on one key. Most commands have a single step.
-pub type Steps = SmallVec<[Arc<Step>; 1]>;
+pub type Steps = SmallVec<Arc<Step>, 1>;
 
 impl Step {
     pub fn new(run: Function, call: Call) -> Arc<Step> {
@@ -406,7 +406,7 @@ impl Command {
         call.is_part = self.writes && self.step > 0 && call.len() > self.step + 1;
         let (version, words) = (call.version, call.words.clone());
         let steps: Steps = match self.step {
-            0 => smallvec![Step::of(self.run, call)],
+            0 => SmallVec::from([Step::of(self.run, call)]),
             size if (words.len() - 1).is_multiple_of(size) => {
                 let part = |part: &[Bytes]| {
                     let own = std::iter::once(words[0].clone()).chain(part.iter().cloned());

@@ -53,7 +53,7 @@ struct Partial {
     /// Words that are still to come.
     left: usize,
     /// Where those before them stand in the buffer.
-    places: SmallVec<[Range<usize>; 4]>,
+    places: SmallVec<Range<usize>, 4>,
     /// Where the next one begins.
     at: usize,
     /// Bytes that must be there before it is worth looking.

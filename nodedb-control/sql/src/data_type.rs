@@ -22,6 +22,12 @@ pub(crate) fn data_type(parser: &mut Parser) -> Result<DataType, ParserError> {
         Some(is_varying) => national(parser, is_varying)?,
         None => parser.parse_data_type()?,
     };
+    // Both spellings of an array get one tree.
+    if let DataType::Array(ArrayElemTypeDef::Qualified(element, length)) = element {
+        return Ok(DataType::Array(ArrayElemTypeDef::SquareBracket(
+            element, length,
+        )));
+    }
     if !parser.eat("array") && *parser.ahead(0) != Token::LBracket {
         return Ok(element);
     }
@@ -57,7 +63,6 @@ fn cast(kind: CastKind, operand: Expr, data_type: DataType) -> Expr {
         expr: Box::new(operand),
         data_type,
         format: None,
-        array: false,
     }
 }
 

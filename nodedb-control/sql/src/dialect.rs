@@ -42,8 +42,9 @@ use crate::{extension, limits, operator, select, special_call, subquery, word};
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
 /// Words that are operators in other dialects, and can be the label of an output column here.
-const LABELS: [Keyword; 7] = [
+const LABELS: [Keyword; 8] = [
     Keyword::DIV,
+    Keyword::GLOB,
     Keyword::MATCH,
     Keyword::MEMBER,
     Keyword::OPERATOR,
@@ -186,6 +187,7 @@ impl Dialect for NodeDialect {
         supports_select_wildcard_with_alias
         supports_comma_separated_trim
         supports_xml_expressions
+        supports_tilde_like_match_operator
     }
 
     fn supports_named_fn_args_with_assignment_operator(&self) -> bool {
@@ -454,7 +456,7 @@ fn pattern_test(parser: &mut Parser, left: &Expr, precedence: u8) -> Option<Pars
                 Some(Expr::Value(value))
                     if matches!(value.value, ast::Value::SingleQuotedString(_)) =>
                 {
-                    Some(value)
+                    Some(Box::new(Expr::Value(value)))
                 }
                 // As in PostgreSQL, a function translates the pattern.
                 Some(escape) if keyword == Keyword::SIMILAR => {
@@ -620,7 +622,6 @@ fn rounded_interval(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
             expr: Box::new(Expr::Value(parser.parse_value()?)),
             data_type,
             format: None,
-            array: false,
         })
     }))
 }

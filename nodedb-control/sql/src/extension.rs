@@ -436,7 +436,7 @@ pub(crate) fn index_arbiter(elements: Vec<Expr>, condition: Option<Expr>) -> Con
 
 pub fn arbiter(target: &ConflictTarget) -> Arbiter<'_> {
     let name = match target {
-        ConflictTarget::Columns(columns) => return Arbiter::Columns(columns),
+        ConflictTarget::Columns { columns, .. } => return Arbiter::Columns(columns),
         ConflictTarget::OnConstraint(name) => name,
     };
     let [ObjectNamePart::Function(node)] = &name.0[..] else {

@@ -137,11 +137,16 @@ pub(crate) trait Grammar: Sized {
 
     /// Parses a name that may be qualified with a schema.
     fn qualified_name(&mut self) -> ParseResult<ObjectName> {
+        self.name_parts().map(ObjectName::from)
+    }
+
+    /// Parses names that are separated by periods.
+    fn name_parts(&mut self) -> ParseResult<Vec<Ident>> {
         let mut parts = vec![self.name()?];
         while self.eat(".") {
             parts.push(self.name()?);
         }
-        Ok(parts.into())
+        Ok(parts)
     }
 
     /// Parses `name ON table`.

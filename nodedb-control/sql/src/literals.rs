@@ -310,12 +310,17 @@ impl Walk<'_> {
             Expr::Between {
                 expr, low, high, ..
             } => self.all([&mut **expr, &mut **low, &mut **high]),
-            Expr::InList { expr, list, .. } => {
-                self.compared(list.iter_mut().chain([&mut **expr]).collect())
-            }
+            Expr::In {
+                expr,
+                target: ast::InTarget::List(list),
+                ..
+            } => self.compared(list.iter_mut().chain([&mut **expr]).collect()),
             Expr::Subquery(subquery)
             | Expr::Exists { subquery, .. }
-            | Expr::InSubquery { subquery, .. } => self.query(subquery),
+            | Expr::In {
+                target: ast::InTarget::Subquery(subquery),
+                ..
+            } => self.query(subquery),
             Expr::Function(function) => self.call(function),
             _ => {}
         }

@@ -61,17 +61,19 @@ pub(crate) fn membership(parser: &mut Parser, left: &Expr) -> Option<ParseResult
     (0..open).for_each(|_| parser.skip());
     let expr = Box::new(left.clone());
     Some(if is_query {
-        enclosed(parser).map(|subquery| Expr::InSubquery {
+        enclosed(parser).map(|subquery| Expr::In {
             expr,
-            subquery,
+            target: ast::InTarget::Subquery(subquery),
             negated,
+            global: false,
         })
     } else {
         let list = parser.in_parentheses(|parser| parser.list(Grammar::expr));
-        list.map(|list| Expr::InList {
+        list.map(|list| Expr::In {
             expr,
-            list,
+            target: ast::InTarget::List(list),
             negated,
+            global: false,
         })
     })
 }

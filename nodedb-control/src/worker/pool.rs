@@ -8,7 +8,6 @@
 //! | *event workers* | background jobs and consumers, at the priority of queries, so that they take no time from clients |
 
 use std::cell::{Cell, OnceCell};
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -71,10 +70,10 @@ pub struct PoolConfig {
 /// The kind of a worker, with its end of a channel that closes when all workers but the listener have ended.
 enum Duty {
     /// It answers the cores' upcalls and makes the node's last writes, so it ends last.
-    Listener(Pool, mpsc::Receiver<Infallible>),
+    Listener(Pool, mpsc::Receiver<!>),
     /// A control worker, or the reserve worker.
-    Control(mpsc::Sender<Infallible>),
-    Event(mpsc::Sender<Infallible>),
+    Control(mpsc::Sender<!>),
+    Event(mpsc::Sender<!>),
 }
 
 /// Closes a worker's queue when it is dropped, also after a panic.

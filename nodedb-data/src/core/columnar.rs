@@ -55,7 +55,7 @@ impl State {
                         }
                     }
                     if !table.touched_id_ranges().0.is_empty() {
-                        let tried_at = Some(oldest).filter(|_| is_quiet);
+                        let tried_at = is_quiet.then_some(oldest);
                         seen.insert((id, table.id), (changes, tried_at));
                     }
                 }

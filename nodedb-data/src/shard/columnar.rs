@@ -257,7 +257,7 @@ impl Table {
             (COPIED_CELLS_MAX / (conversion.collection.columns.len() + 1)).clamp(1, PUSHED_MAX);
         let mut ordinals = conversion.next..conversion.end.min(conversion.next + most as u64);
         // The rows of one step stand in one segment of the log.
-        let mut found: SmallVec<[(u64, Surrogate, Location); PUSHED_MAX]> = SmallVec::new();
+        let mut found: SmallVec<(u64, Surrogate, Location), PUSHED_MAX> = SmallVec::new();
         for ordinal in ordinals.clone() {
             let Some(id) = share.id(ordinal) else {
                 continue;
@@ -303,7 +303,7 @@ impl Table {
     ) -> Result<CopyProgress> {
         let added = self.added.borrow();
         let has_key = conversion.collection.has_key();
-        let mut rows: SmallVec<[(u32, Version<'a>); PUSHED_MAX]> = SmallVec::new();
+        let mut rows: SmallVec<(u32, Version<'a>), PUSHED_MAX> = SmallVec::new();
         let (mut bytes, mut next) = (0, end);
         for (ordinal, from, version) in found {
             debug_assert!(!version.deleted, "tombstones stay in the row log");

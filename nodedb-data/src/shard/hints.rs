@@ -75,7 +75,7 @@ impl KeyHints {
     /// Prefetches into the CPU cache what a lookup of these keys will read: the cached row id, the row's location and its
     /// newest version. It reads nothing from disk.
     pub fn prefetch<'a>(&self, rows: impl Iterator<Item = (&'a Table, &'a [u8])>) {
-        let mut hashed: SmallVec<[_; PREFETCHED_MAX]> = SmallVec::new();
+        let mut hashed: SmallVec<_, PREFETCHED_MAX> = SmallVec::new();
         for (table, key) in rows {
             let hash = hash_of(table, key);
             prefetch(self.bucket(hash));

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use nodedb_bridge::budget::throttle::Throttle;
 use nodedb_bridge::plan::{Lease, Lock};
 use nodedb_types::{CommitTs, Surrogate, TxnId};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::load::Loads;
 use crate::chunks::SplitMap;
@@ -283,7 +283,7 @@ type Holder = (Rc<IntentOwner>, Lock);
 /// The write intents on one table's keys.
 #[derive(Default)]
 pub struct WriteIntents {
-    by_key: SplitMap<Arc<[u8]>, SmallVec<[WriteIntent; 1]>>,
+    by_key: SplitMap<Arc<[u8]>, SmallVec<WriteIntent, 1>>,
     /// Owners with intents here that were logged or prepared.
     owners: Vec<Rc<IntentOwner>>,
     /// Ids of new rows.
@@ -467,7 +467,8 @@ impl WriteIntents {
             after,
         };
         let Some(intents) = self.by_key.get_mut(&**key) else {
-            self.by_key.insert(key.clone(), smallvec![intent(after)]);
+            self.by_key
+                .insert(key.clone(), SmallVec::from([intent(after)]));
             return;
         };
         match intents.last_mut() {

@@ -43,9 +43,7 @@ impl Regions {
                 Some(Vec::from_iter(met.take(most)))
             }
             Position::Area(bounds) => {
-                let met = self
-                    .areas
-                    .locate_in_envelope_intersecting(&envelope(bounds));
+                let met = self.areas.locate_in_envelope_intersecting(envelope(bounds));
                 Some(Vec::from_iter(met.take(most).map(|area| area.data)))
             }
             Position::Unknown => None,
@@ -158,7 +156,7 @@ impl Index {
             Region::Area(bounds) => {
                 let others = regions
                     .areas
-                    .locate_in_envelope_intersecting(&envelope(bounds));
+                    .locate_in_envelope_intersecting(envelope(bounds));
                 others.take(CROWD_MAX).count()
             }
         }

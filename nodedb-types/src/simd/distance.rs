@@ -83,29 +83,25 @@ const PORTABLE: Table = Table {
 #[inline(always)]
 fn portable(a: &[u8], b: &[u8], step: impl Fn(f32, f32, f32) -> f32) -> f32 {
     let mut sums = [0f32; 16];
-    let (mut a, mut b) = (a.chunks_exact(64), b.chunks_exact(64));
-    for (a, b) in (&mut a).zip(&mut b) {
-        for ((sum, x), y) in sums
-            .iter_mut()
-            .zip(a.chunks_exact(4))
-            .zip(b.chunks_exact(4))
-        {
-            *sum = step(*sum, element(x), element(y));
+    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<64>(), b.as_chunks::<64>());
+    for (a, b) in a.iter().zip(b) {
+        for (sum, (x, y)) in sums.iter_mut().zip(elements(a).zip(elements(b))) {
+            *sum = step(*sum, x, y);
         }
     }
-    rest(a.remainder(), b.remainder(), sums.iter().sum(), step)
+    rest(a_rest, b_rest, sums.iter().sum(), step)
 }
 
 /// Adds what is left after the last whole vector register, element by element.
 #[inline(always)]
 fn rest(a: &[u8], b: &[u8], sum: f32, step: impl Fn(f32, f32, f32) -> f32) -> f32 {
-    let pairs = a.chunks_exact(4).zip(b.chunks_exact(4));
-    pairs.fold(sum, |sum, (x, y)| step(sum, element(x), element(y)))
+    let pairs = elements(a).zip(elements(b));
+    pairs.fold(sum, |sum, (x, y)| step(sum, x, y))
 }
 
 #[inline(always)]
-fn element(bytes: &[u8]) -> f32 {
-    f32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])
+fn elements(bytes: &[u8]) -> impl Iterator<Item = f32> {
+    bytes.as_chunks().0.iter().copied().map(f32::from_le_bytes)
 }
 
 #[cfg(target_arch = "x86_64")]

@@ -121,7 +121,10 @@ async fn positions(
                 .map(|partition| partition.first..=partition.next)
                 .collect()
         }
-        Source::Stream(_) => vec![0..=ddl.worker().node.clock.now().0 as i64 + 1],
+        Source::Stream(_) => {
+            let until_now = 0..=ddl.worker().node.clock.now().0 as i64 + 1;
+            vec![until_now]
+        }
     };
     let invalid = |message: String| Failure::new(SqlState::InvalidParameterValue, message);
     if let Some(partition) = only.filter(|partition| *partition >= ranges.len() as u64) {

@@ -93,7 +93,7 @@ impl Paid {
     /// Takes `bytes` out of the transaction, or all that is still paid if that is less. Returns that amount.
     fn release(&self, bytes: u64) -> u64 {
         let rest = |paid: u64| Some(paid.saturating_sub(bytes));
-        let (Ok(paid) | Err(paid)) = self.bytes.fetch_update(Relaxed, Relaxed, rest);
+        let (Ok(paid) | Err(paid)) = self.bytes.try_update(Relaxed, Relaxed, rest);
         self.total.fetch_sub(bytes.min(paid), Relaxed);
         bytes.min(paid)
     }

@@ -46,7 +46,7 @@ impl Payer for Allowance {
     fn take(&self, bytes: u64) -> Result<()> {
         if self
             .room
-            .fetch_update(Relaxed, Relaxed, |room| room.checked_sub(bytes))
+            .try_update(Relaxed, Relaxed, |room| room.checked_sub(bytes))
             .is_err()
         {
             self.quota.is_full.store(true, Relaxed);

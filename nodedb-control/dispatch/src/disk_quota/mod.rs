@@ -18,7 +18,6 @@ mod metered;
 mod roles;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -64,7 +63,7 @@ impl Overdraft {
     /// Returns whether the bytes are allowed.
     fn take(&self, bytes: u64) -> bool {
         let next = |sum: u64| Some(sum + bytes).filter(|sum| *sum <= Self::BYTES_MAX);
-        bytes <= Self::ROW_BYTES_MAX && self.0.fetch_update(Relaxed, Relaxed, next).is_ok()
+        bytes <= Self::ROW_BYTES_MAX && self.0.try_update(Relaxed, Relaxed, next).is_ok()
     }
 
     fn clear(&self) {
@@ -640,7 +639,7 @@ impl Dispatcher {
         statement: &Statement,
         by: Claimant,
         index: &Index,
-    ) -> Result<Infallible> {
+    ) -> Result<!> {
         let target = Target::Rows(index.collection, by.group());
         loop {
             let due_ns = self.runtime().now_ns() + BUILD_RECHECK_NS;

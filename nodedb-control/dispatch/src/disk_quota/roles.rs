@@ -124,7 +124,7 @@ impl Payer for Account {
         }
         let most = self.written_max.load(Relaxed);
         let next = |written: u64| Some(written + bytes).filter(|sum| *sum <= most);
-        if self.written.fetch_update(Relaxed, Relaxed, next).is_ok() {
+        if self.written.try_update(Relaxed, Relaxed, next).is_ok() {
             return Ok(());
         }
         self.is_short.store(true, Relaxed);
@@ -312,9 +312,7 @@ impl Disk {
     ) -> Option<Option<(Claimant, Arc<Account>)>> {
         let is_probed = now_ns.is_some_and(|ns| {
             let next = |due_ns| (ns >= due_ns).then_some(ns + PROBE_NS);
-            self.probe_due_ns
-                .fetch_update(Relaxed, Relaxed, next)
-                .is_ok()
+            self.probe_due_ns.try_update(Relaxed, Relaxed, next).is_ok()
         });
         let size = is_probed.then(|| self.size()).flatten();
         let state = &mut *self.lock();

@@ -15,7 +15,7 @@ use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature,
 };
 use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_values};
-use datafusion_physical_plan::aggregates::order::GroupOrdering;
+use datafusion_physical_plan::aggregates::order::GroupClustering;
 
 use super::copy::{nulls, take};
 use super::groups::passes;
@@ -46,8 +46,8 @@ impl AggregateUDFImpl for OnceEach {
         self.0.accumulator(arguments)
     }
 
-    fn is_nullable(&self) -> bool {
-        self.0.is_nullable()
+    fn return_field(&self, arguments: &[FieldRef]) -> Result<FieldRef> {
+        self.0.return_field(arguments)
     }
 
     fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -113,7 +113,7 @@ impl Pairs {
             Field::new("group", Arrow::UInt32, false),
             Field::new("value", of.clone(), true),
         ];
-        new_group_values(Arc::new(Schema::new(fields)), &GroupOrdering::None)
+        new_group_values(Arc::new(Schema::new(fields)), &GroupClustering::None)
     }
 
     /// Adds the values for whose positions `group_of` returns a group.

@@ -10,7 +10,6 @@
 //! keys do not fit into memory, it stays a semi join.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -48,7 +47,7 @@ pub(super) fn replace(rel: &mut Rel, value: &mut Replacement<'_>) {
     for slot in rel.expressions_mut() {
         if slot.has_subquery() {
             let taken = std::mem::replace(slot, Expr::bool(true));
-            let Ok(done) = taken.transform::<Infallible>(&mut |mut e| {
+            let Ok(done) = taken.transform::<!>(&mut |mut e| {
                 if let Expr::Subquery(subquery) = &mut e {
                     replace(&mut subquery.rel, value);
                 }

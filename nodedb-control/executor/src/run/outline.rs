@@ -1,7 +1,6 @@
 //! A relational plan for `EXPLAIN`: the planner's graph and the set query of each scan. Only the sizes of
 //! collections are read for it.
 
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
@@ -105,7 +104,7 @@ impl Planned {
         environment: &Environment,
         context: &RunContext,
     ) -> Result<Planned> {
-        let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| Ok(with_dummy_operand(e)));
+        let Ok(()) = rel.map_expressions::<!>(&mut |e| Ok(with_dummy_operand(e)));
         search::prepare(&mut rel, environment)?;
         count_new_tables(&mut rel, context).await?;
         let graph = relational::plan(rel, context.foreign_keys_hold)?;
@@ -195,7 +194,7 @@ impl Outline {
     /// them, and whether there were any.
     fn with_likes(&self, rel: &Rel) -> (Rel, bool) {
         let (mut rel, mut any) = (rel.clone(), false);
-        let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
+        let Ok(()) = rel.map_expressions::<!>(&mut |e| {
             let like = ahead(&e).and_then(|number| self.likes.get(number - 1)?.clone());
             any |= like.is_some();
             Ok(match like {

@@ -5,7 +5,6 @@
 //! error, and the query runs once more. A query with effects is never repeated.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use futures::StreamExt;
 use nodedb_expr::catalog::ResultColumn;
@@ -87,7 +86,7 @@ fn replace_in(rel: &mut Rel, value: &mut dyn FnMut(&Subquery) -> Option<Expr>) {
     }
     for slot in rel.expressions_mut() {
         let taken = std::mem::replace(slot, Expr::bool(true));
-        let Ok(replaced) = taken.transform::<Infallible>(&mut |mut e| {
+        let Ok(replaced) = taken.transform::<!>(&mut |mut e| {
             if let Expr::Subquery(own) = &mut e {
                 if !may_fail_unneeded(own) || is_in_recursion(&mut own.rel, &mut Vec::new()) {
                     replace_in(&mut own.rel, value);

@@ -6,7 +6,6 @@
 //! immutable routine the same arguments share one call.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
@@ -285,7 +284,7 @@ pub async fn evaluate_where(
 /// The node with a column in place of each operand. Constants stay, because some kernels require them.
 fn over_operands(e: &Expr) -> Expr {
     let mut positions = 0..;
-    let Ok(node) = e.clone().map_children::<Infallible>(&mut |child| {
+    let Ok(node) = e.clone().map_children::<!>(&mut |child| {
         let id = ColumnId(positions.next().unwrap_or_default());
         Ok(match child {
             Expr::Constant(..) => child,

@@ -684,7 +684,7 @@ impl Rel {
     pub fn outer_columns(&self) -> Vec<(ColumnId, DataType)> {
         let mut copy = self.clone();
         let mut found = Vec::new();
-        let Ok(()) = copy.map_expressions::<std::convert::Infallible>(&mut |e| {
+        let Ok(()) = copy.map_expressions::<!>(&mut |e| {
             if let Expr::Column {
                 id,
                 data_type,
@@ -714,7 +714,7 @@ impl Rel {
         for slot in self.expressions_mut() {
             if slot.has_subquery() {
                 let taken = std::mem::replace(slot, Expr::bool(true));
-                let Ok(done) = taken.transform::<std::convert::Infallible>(&mut |e| {
+                let Ok(done) = taken.transform::<!>(&mut |e| {
                     Ok(match e {
                         Expr::Subquery(mut subquery) => {
                             subquery.rel.own_columns(own);
@@ -756,7 +756,7 @@ impl Rel {
         for slot in self.expressions_mut() {
             if slot.has_subquery() {
                 let taken = std::mem::replace(slot, Expr::bool(true));
-                let Ok(done) = taken.transform::<std::convert::Infallible>(&mut |e| {
+                let Ok(done) = taken.transform::<!>(&mut |e| {
                     Ok(match e {
                         Expr::Subquery(mut subquery) => {
                             subquery.rel.prune();
@@ -812,7 +812,7 @@ impl Rel {
             inputs.for_each(|input| input.leaves_mut(f));
         }
         for slot in self.expressions_mut() {
-            let mut subqueries = |e: Expr| -> Result<Expr, std::convert::Infallible> {
+            let mut subqueries = |e: Expr| -> Result<Expr, !> {
                 Ok(match e {
                     Expr::Subquery(mut subquery) => {
                         subquery.rel.leaves_mut(f);

@@ -29,12 +29,12 @@ fn text(s: impl Into<String>) -> Result<Value> {
 fn current_setting(values: &[Value]) -> Result<Value> {
     arguments!(values, Value::Text(name), Value::Bool(missing_ok), Value::Array(all) => {
         let all = all.items()?;
-        let mut pairs = all.chunks_exact(2);
+        let mut pairs = all.as_chunks().0.iter();
         let is_meant = |known: &Value| {
             matches!(known, Value::Text(known) if known.eq_ignore_ascii_case(name))
         };
-        match pairs.find(|pair| is_meant(&pair[0])) {
-            Some(pair) => Ok(pair[1].clone()),
+        match pairs.find(|[known, _]| is_meant(known)) {
+            Some([_, value]) => Ok(value.clone()),
             None if *missing_ok => Ok(Value::Null),
             None => Err(Failure::new(
                 SqlState::UndefinedObject,

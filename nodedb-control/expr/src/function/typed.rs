@@ -126,7 +126,7 @@ pub(super) fn compute<O: Output>(
         }
     }
     nulls.append_n_non_nulls(rows - nulls.len());
-    buffer.into_array(nulls.finish(), returns)
+    buffer.into_arrow(nulls.finish(), returns)
 }
 
 /// The bytes of varying length that `rows` rows read from an argument.

@@ -14,7 +14,7 @@ use super::{FIELDS_MAX, Lines, malformed, too_many_columns, utf8};
 pub type Field = Option<Vec<u8>>;
 
 /// What may stand between the fields of a header without a comma, as programs in other locales write it.
-const OTHER_DELIMITERS: [u8; 2] = [b';', b'\t'];
+const OTHER_DELIMITERS: [u8; 2] = *b";\t";
 
 /// A reader of CSV or TSV records. A quoted field may span lines.
 pub struct Records<R> {
@@ -173,7 +173,7 @@ fn delimiter_of(line: &[u8]) -> u8 {
         let mut unquoted = header.split(|byte| *byte == b'"').step_by(2);
         unquoted.any(|part| part.contains(delimiter))
     };
-    let mut all = [b','].into_iter().chain(OTHER_DELIMITERS);
+    let mut all = std::iter::once(b',').chain(OTHER_DELIMITERS);
     all.find(is_used).unwrap_or(b',')
 }
 

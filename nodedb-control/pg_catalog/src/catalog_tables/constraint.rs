@@ -541,7 +541,7 @@ fn referential_constraints(snapshot: &Snapshot) -> Vec<Row> {
         let Kind::Foreign(table, key, to) = &own.kind else {
             return None;
         };
-        let unique = Some(&to.index.name).filter(|_| to.index.is_constraint());
+        let unique = to.index.is_constraint().then_some(&to.index.name);
         let rules = row! {
             unique_constraint_catalog: unique.map(|_| snapshot.database()),
             unique_constraint_schema: unique.map(RelationName::schema),

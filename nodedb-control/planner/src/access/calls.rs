@@ -8,8 +8,6 @@
 //! So do the words of a text search and the operands of a distance. Such an operand may also be computed from uncorrelated
 //! subqueries, as the difference of two stored vectors is.
 
-use std::convert::Infallible;
-
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Rel, Subquery, SubqueryKind, search};
@@ -35,7 +33,7 @@ pub(super) fn compute_once(rel: &mut Rel) {
             continue;
         }
         let taken = std::mem::replace(slot, Expr::bool(true));
-        let Ok(e) = taken.transform::<Infallible>(&mut |mut part| {
+        let Ok(e) = taken.transform::<!>(&mut |mut part| {
             if let Expr::Subquery(subquery) = &mut part {
                 compute_once(&mut subquery.rel);
             }
@@ -66,7 +64,7 @@ fn term(e: Expr) -> Expr {
     let once = |e: Expr| if is_fixed(&e) { subquery(e) } else { e };
     match once(e) {
         e @ (Expr::Compare(..) | Expr::InArray(..) | Expr::InList(..)) => {
-            let Ok(e) = e.map_children::<Infallible>(&mut |operand| Ok(once(operand)));
+            let Ok(e) = e.map_children::<!>(&mut |operand| Ok(once(operand)));
             e
         }
         other => other,

@@ -6,8 +6,6 @@
 //! Several such in one query (`min(id), max(id), count(*)`) are one row each, put side by side, where
 //! no condition can make each of the walks long.
 
-use std::convert::Infallible;
-
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{AggregateCall, AggregateKind, ColumnId, JoinKind, Rel, SortKey};
 use nodedb_types::{DataType, Value};
@@ -29,7 +27,7 @@ pub(crate) fn rewrite_extremes(rel: &mut Rel) {
     for slot in rel.expressions_mut() {
         if slot.has_subquery() {
             let taken = std::mem::replace(slot, Expr::bool(true));
-            let Ok(done) = taken.transform::<Infallible>(&mut |e| {
+            let Ok(done) = taken.transform::<!>(&mut |e| {
                 Ok(match e {
                     Expr::Subquery(mut subquery) => {
                         rewrite_extremes(&mut subquery.rel);

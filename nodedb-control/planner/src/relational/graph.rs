@@ -4,7 +4,6 @@
 //! other parts; there are no cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{JoinKind, Rel, Scan, Subquery};
@@ -310,7 +309,7 @@ pub fn for_subqueries(rel: &mut Rel, f: &mut dyn FnMut(&mut Subquery)) {
     for slot in rel.expressions_mut() {
         if slot.has_subquery() {
             let taken = std::mem::replace(slot, Expr::bool(true));
-            let Ok(done) = taken.transform::<Infallible>(&mut |mut e| {
+            let Ok(done) = taken.transform::<!>(&mut |mut e| {
                 if let Expr::Subquery(subquery) = &mut e {
                     f(subquery);
                 }

@@ -4,8 +4,6 @@
 //! it moves above the joins and filters around its query, unless their conditions read it. A column that nothing reads is
 //! not computed at all. Volatile expressions stay where they are.
 
-use std::convert::Infallible;
-
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{JoinKind, Rel, SetKind, SubqueryKind};
 use nodedb_types::{DataType, Value};
@@ -249,15 +247,13 @@ fn take_of_list(
 
 /// Replaces columns in an expression, and the references of its subqueries to them.
 fn renamed(graph: &Graph, e: Expr, names: &Expressions) -> Expr {
-    let Ok(done) = substituted(e, names).transform::<Infallible>(&mut |mut part| {
+    let Ok(done) = substituted(e, names).transform::<!>(&mut |mut part| {
         if let Expr::Subquery(subquery) = &mut part {
             let free = graph.free(&subquery.rel);
-            subquery
-                .rel
-                .map_expressions::<Infallible>(&mut |e| match e {
-                    Expr::Column { id, .. } if free.contains_key(&id) => Ok(substituted(e, names)),
-                    other => Ok(other),
-                })?;
+            subquery.rel.map_expressions::<!>(&mut |e| match e {
+                Expr::Column { id, .. } if free.contains_key(&id) => Ok(substituted(e, names)),
+                other => Ok(other),
+            })?;
         }
         Ok(part)
     });

@@ -11,7 +11,6 @@
 //! tree that they have built. So they visit each operator once (B1).
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::lazy::Laziness;
@@ -59,7 +58,7 @@ pub fn among(rel: &Rel, mut wanted: BTreeSet<ColumnId>) -> Columns {
 
 /// Replaces columns by their `values` everywhere in a tree.
 pub fn fill(rel: &mut Rel, values: &[(ColumnId, Expr)]) {
-    let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
+    let Ok(()) = rel.map_expressions::<!>(&mut |e| {
         Ok(match e {
             Expr::Column { .. } => substituted(e, values),
             other => other,
@@ -69,7 +68,7 @@ pub fn fill(rel: &mut Rel, values: &[(ColumnId, Expr)]) {
 
 /// Replaces columns by their `values` in an expression and its subqueries.
 pub fn filled(e: Expr, values: &[(ColumnId, Expr)]) -> Expr {
-    let Ok(e) = e.transform::<Infallible>(&mut |part| {
+    let Ok(e) = e.transform::<!>(&mut |part| {
         Ok(match part {
             Expr::Column { .. } => substituted(part, values),
             Expr::Subquery(mut subquery) => {

@@ -42,8 +42,6 @@ mod size;
 mod unnest;
 mod walk;
 
-use std::convert::Infallible;
-
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::Rel;
 use nodedb_types::{Failure, Result, SqlState};
@@ -63,7 +61,7 @@ const OPERATORS_MAX: usize = 50_000;
 /// checks that those make redundant.
 pub fn plan(mut rel: Rel, foreign_keys_hold: bool) -> Result<Graph> {
     // Whose column it is follows from its id from here on.
-    let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
+    let Ok(()) = rel.map_expressions::<!>(&mut |e| {
         Ok(match e {
             Expr::Column { id, data_type, .. } => Expr::column(id, data_type),
             other => other,

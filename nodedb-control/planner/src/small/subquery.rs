@@ -221,7 +221,7 @@ impl Planner<'_> {
         let Expr::Subquery(subquery) = as_condition(condition)? else {
             return None;
         };
-        let mut rel = Some(&subquery.rel).filter(|_| subquery.kind == SubqueryKind::Exists)?;
+        let mut rel = (subquery.kind == SubqueryKind::Exists).then_some(&subquery.rel)?;
         let (input, predicate) = loop {
             rel = match rel {
                 Rel::Project { input, .. } => input,

@@ -503,9 +503,7 @@ fn key(
 }
 
 /// A channel's pieces as a body.
-fn pieces(
-    pieces: mpsc::Receiver<Bytes>,
-) -> impl futures::Stream<Item = Result<Bytes, std::convert::Infallible>> {
+fn pieces(pieces: mpsc::Receiver<Bytes>) -> impl futures::Stream<Item = Result<Bytes, !>> {
     futures::stream::unfold(pieces, |mut pieces| async move {
         let piece = pieces.recv().await?;
         Some((Ok(piece), pieces))

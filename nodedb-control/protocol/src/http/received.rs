@@ -1,7 +1,6 @@
 //! Reads the body of a request within its size limit and the node's limit for large buffers, and decodes it without
 //! occupying the listener ([`decode`]).
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,9 +69,9 @@ pub(super) async fn decode<T: Send + 'static>(
 pub(super) struct Received(pub Result<Bytes>);
 
 impl FromRequest<Server> for Received {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request(request: Request, server: &Server) -> Result<Received, Infallible> {
+    async fn from_request(request: Request, server: &Server) -> Result<Received, !> {
         Ok(Received(bytes(request, server, BODY_BYTES_MAX).await))
     }
 }

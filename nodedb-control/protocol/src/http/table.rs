@@ -111,7 +111,8 @@ pub fn standard_field(name: &str, data_type: DataType) -> Field {
     };
     let extension = extension.map(|name| ("ARROW:extension:name".to_owned(), name.to_owned()));
     let own = ("nodedb.sql_type".to_owned(), data_type.name().to_string());
-    Field::new(name, arrow, true).with_metadata(extension.into_iter().chain([own]).collect())
+    let metadata = arrow::datatypes::Metadata::from_iter(extension.into_iter().chain([own]));
+    Field::new(name, arrow, true).with_metadata(metadata)
 }
 
 /// Converts a result column to an Arrow type that every Arrow library can read, for sending to a client. Fails with

@@ -10,7 +10,7 @@ use nodedb_types::name::RelationName;
 use nodedb_types::numeric::Numeric;
 use nodedb_types::schema::POINT_ID;
 use nodedb_types::{Collection, DataType, Engine, Failure, Result, SqlState, Value, text};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::decode::{Field, Lines, Point};
 use super::identity::{self, PointId, TagSet};
@@ -427,7 +427,8 @@ impl Writer {
                 let place = (line.time, lines.next_line());
                 (column, request.id_of(place, &mut self.layout.tag_set, tag))
             });
-            let mut cells: SmallVec<[_; CELLS_INLINE]> = smallvec![None; table.columns.len()];
+            let mut cells: SmallVec<_, CELLS_INLINE> =
+                smallvec::from_elem(None, table.columns.len());
             cells[time_column] = Some(&time[..]);
             if let Some((column, id)) = &id {
                 cells[*column] = Some(&id[..]);

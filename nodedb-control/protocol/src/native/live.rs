@@ -118,7 +118,7 @@ impl Connection {
         cancelled: &Cancelled,
         session: &mut Session,
         (prepared, values): (Rc<Prepared>, Arc<[Value]>),
-    ) -> std::result::Result<std::convert::Infallible, Stop> {
+    ) -> std::result::Result<!, Stop> {
         let mut running = session.activity().run(&prepared.parsed.text, &values);
         running.note_subscribed();
         let mut live = LiveQueries::new(session)?;

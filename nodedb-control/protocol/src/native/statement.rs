@@ -18,10 +18,10 @@ use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
     Assignment, AssignmentTarget, BinaryOperator, ConflictTarget, DoUpdate, Expr, Function,
-    FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, LimitClause,
-    ObjectName, Offset, OffsetRows, OnConflict, OnConflictAction, OnInsert, OrderBy, OrderByExpr,
-    OrderByKind, OrderByOptions, Parens, SelectItem, SetExpr, Statement, TableFactor, TableObject,
-    Value as Literal,
+    FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, InTarget,
+    LimitClause, ObjectName, Offset, OffsetRows, OnConflict, OnConflictAction, OnInsert, OrderBy,
+    OrderByExpr, OrderByKind, OrderByOptions, OrderBySort, Parens, SelectItem, SetExpr, Statement,
+    TableFactor, TableObject, Value as Literal,
 };
 
 pub(super) use fetch::fetch;
@@ -280,9 +280,10 @@ impl Builder {
         Ok(match keys.len() {
             0 => Expr::Value(Literal::Boolean(false).with_empty_span()),
             1 => binary(key, BinaryOperator::Eq, keys.remove(0)),
-            _ => Expr::InList {
+            _ => Expr::In {
                 expr: Box::new(key),
-                list: keys,
+                target: InTarget::List(keys),
+                global: false,
                 negated: false,
             },
         })
@@ -391,7 +392,10 @@ impl Builder {
         };
         let key = collection.key.iter();
         let key = key.map(|at| name(&collection.columns[*at].name));
-        let conflict_target = Some(ConflictTarget::Columns(key.collect()));
+        let conflict_target = Some(ConflictTarget::Columns {
+            columns: key.collect(),
+            predicate: None,
+        });
         insert.on = Some(OnInsert::OnConflict(OnConflict {
             conflict_target,
             action,
@@ -533,9 +537,10 @@ impl Builder {
             return match (called, arguments.len()) {
                 ("is null", 0) => Ok(Expr::IsNull(expr)),
                 ("in", 0) => Ok(Expr::Value(Literal::Boolean(false).with_empty_span())),
-                ("in", _) => Ok(Expr::InList {
+                ("in", _) => Ok(Expr::In {
                     expr,
-                    list: arguments,
+                    target: InTarget::List(arguments),
+                    global: false,
                     negated: false,
                 }),
                 ("between", 2) => {
@@ -569,7 +574,11 @@ fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
 
 fn order_by(expr: Expr, descending: bool) -> OrderBy {
     let options = OrderByOptions {
-        asc: Some(!descending),
+        sort: Some(if descending {
+            OrderBySort::Desc
+        } else {
+            OrderBySort::Asc
+        }),
         // A row without a score is never the best match.
         nulls_first: descending.then_some(false),
     };

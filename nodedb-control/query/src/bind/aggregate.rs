@@ -8,8 +8,6 @@ mod key;
 mod level;
 pub(super) mod within_group;
 
-use std::convert::Infallible;
-
 use nodedb_expr::aggregate::{Aggregate, Distinct, GEOMETRIES, Given};
 use nodedb_expr::coercion::plain;
 use nodedb_expr::expr::Expr;
@@ -64,9 +62,9 @@ fn in_subqueries(e: Expr, grouped: &[(ColumnId, Expr)]) -> Expr {
             outer: true,
         })
     };
-    let done = e.transform::<Infallible>(&mut |part| match part {
+    let done = e.transform::<!>(&mut |part| match part {
         Expr::Subquery(mut subquery) => {
-            subquery.rel.map_expressions::<Infallible>(&mut |e| {
+            subquery.rel.map_expressions::<!>(&mut |e| {
                 Ok(match e.constant() {
                     Some(_) => e,
                     None => is_key(&e).unwrap_or(e),

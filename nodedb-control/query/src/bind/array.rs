@@ -50,7 +50,6 @@ pub(super) fn written_elements(e: &ast::Expr) -> Option<Cow<'_, [ast::Expr]>> {
         expr: Box::new(operand(item)),
         data_type: (**element).clone(),
         format: None,
-        array: false,
     };
     Some(items_of(expr)?.iter().map(cast).collect())
 }

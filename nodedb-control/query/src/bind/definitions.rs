@@ -1,6 +1,5 @@
 //! Connects the binder and the catalog's tables, which show what binding a stored definition finds.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use nodedb_expr::catalog::ColumnSource;
@@ -92,7 +91,7 @@ impl DefinitionBinder for Definitions {
         binder.source.is_stored = true;
         let bound = budget::scope(|| style::existing(&mut binder, |binder| binder.expr(e)));
         let mut preparation = Preparation::default();
-        let fold = &mut |e| Ok::<_, Infallible>(preparation.fold_node(e));
+        let fold = &mut |e| Ok::<_, !>(preparation.fold_node(e));
         let Ok(folded) = bound.ok()?.transform(fold);
         folded.constant().cloned()
     }

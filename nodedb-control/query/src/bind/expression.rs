@@ -138,10 +138,11 @@ impl Binder<'_> {
             }
             E::IsDistinctFrom(l, r) => Ok(self.same(l, r)?.negate()),
             E::IsNotDistinctFrom(l, r) => self.same(l, r),
-            E::InList {
+            E::In {
                 expr,
-                list,
+                target: ast::InTarget::List(list),
                 negated,
+                global: false,
             } => {
                 let used = Use::implied(if *negated { "<>" } else { "=" }, expr);
                 self.in_list(
@@ -152,10 +153,11 @@ impl Binder<'_> {
                     *negated,
                 )
             }
-            E::InSubquery {
+            E::In {
                 expr,
-                subquery,
+                target: ast::InTarget::Subquery(subquery),
                 negated,
+                global: false,
             } => {
                 let e = self.subquery_compare(
                     expr,
@@ -180,20 +182,20 @@ impl Binder<'_> {
                 expr,
                 pattern,
                 escape_char,
-            } => self.like("~~", *negated, *any, expr, pattern, escape_char.as_ref()),
+            } => self.like("~~", *negated, *any, expr, pattern, escape_char.as_deref()),
             E::ILike {
                 negated,
                 any,
                 expr,
                 pattern,
                 escape_char,
-            } => self.like("~~*", *negated, *any, expr, pattern, escape_char.as_ref()),
+            } => self.like("~~*", *negated, *any, expr, pattern, escape_char.as_deref()),
             E::SimilarTo {
                 negated,
                 expr,
                 pattern,
                 escape_char,
-            } => self.similar_to(*negated, expr, pattern, escape_char.as_ref()),
+            } => self.similar_to(*negated, expr, pattern, escape_char.as_deref()),
             E::AnyOp {
                 left,
                 compare_op,
@@ -210,7 +212,6 @@ impl Binder<'_> {
                 expr,
                 data_type,
                 format: None,
-                array: false,
             } => self.cast(expr, data_type),
             E::AtTimeZone {
                 timestamp,

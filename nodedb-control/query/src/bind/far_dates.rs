@@ -171,7 +171,6 @@ fn typed_literal(mut e: &ast::Expr) -> Option<(String, &ast::DataType)> {
             expr,
             data_type,
             format: None,
-            array: false,
         } if let ast::Expr::Value(literal) = &**expr => (literal, data_type),
         _ => return None,
     };

@@ -168,6 +168,9 @@ impl Binder<'_> {
                         .collect(),
                 )
             }
+            ast::JoinConstraint::UsingAlias(..) => {
+                unreachable!("the alias is parsed into the list")
+            }
             ast::JoinConstraint::On(_) | ast::JoinConstraint::None => None,
         };
         if let Some(names) = using {

@@ -10,7 +10,6 @@ mod demand;
 mod subquery;
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{Lock, LockWaiting};
@@ -352,7 +351,7 @@ impl LockTemplate {
         let mut query = Query::clone(&self.query);
         let Ok(()) = query
             .rel
-            .map_expressions::<Infallible>(&mut |e| Ok(known(&e).unwrap_or(e)));
+            .map_expressions::<!>(&mut |e| Ok(known(&e).unwrap_or(e)));
         LockTemplate {
             query: Arc::new(query),
             by_key: None,

@@ -111,7 +111,6 @@ mod write;
 mod zone;
 
 use std::cell::OnceCell;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -425,7 +424,7 @@ impl<'a> Binder<'a> {
         self.statement.attach_extras(&mut query.rel);
         let columns = query.columns.iter().map(|(_, own)| own.clone()).collect();
         let mut preparation = Preparation::default();
-        let fold = &mut |e| Ok::<_, Infallible>(preparation.fold_node(e));
+        let fold = &mut |e| Ok::<_, !>(preparation.fold_node(e));
         let Ok(()) = query.rel.map_expressions(fold);
         Ok((Template::Query(PlannedQuery::new(query)), columns))
     }

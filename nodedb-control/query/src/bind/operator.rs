@@ -494,7 +494,7 @@ impl Binder<'_> {
         any: bool,
         e: &ast::Expr,
         pattern: &ast::Expr,
-        escape: Option<&ast::ValueWithSpan>,
+        escape: Option<&ast::Expr>,
     ) -> Result<Expr> {
         if let Some((array, any)) = super::quantified::quantifier(pattern, any)
             && escape.is_none()
@@ -519,8 +519,7 @@ impl Binder<'_> {
             return Ok(call);
         }
         if let Some(escape) = escape {
-            let text = super::expression::string_value(&escape.value)?;
-            arguments.push(Expr::Unknown(Unknown::Text(text, 0)));
+            arguments.push(self.expr(escape)?);
         }
         let call = self.call(name, arguments, span)?;
         Ok(if negated { call.negate() } else { call })
@@ -532,15 +531,13 @@ impl Binder<'_> {
         negated: bool,
         e: &ast::Expr,
         pattern: &ast::Expr,
-        escape: Option<&ast::ValueWithSpan>,
+        escape: Option<&ast::Expr>,
     ) -> Result<Expr> {
         let span = e.start();
         let left = self.expr(e)?;
         let mut arguments = vec![self.expr(pattern)?];
         if let Some(escape) = escape {
-            let text = super::expression::string_value(&escape.value)?;
-            let text_type = DataType::Text(None);
-            arguments.push(Expr::Constant(nodedb_types::Value::Text(text), text_type));
+            arguments.push(self.expr(escape)?);
         }
         let pattern = self.call("similar_to_escape", arguments, span)?;
         let call = self.call("~", vec![left, pattern], span)?;

@@ -870,7 +870,7 @@ pub(super) fn sort_key(
         None => expr,
     };
     nodedb_expr::function::compare::require_comparison(expr.data_type(), "an ordering operator")?;
-    let descending = item.options.asc == Some(false);
+    let descending = item.options.sort == Some(ast::OrderBySort::Desc);
     Ok(SortKey {
         expr,
         descending,

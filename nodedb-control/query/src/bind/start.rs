@@ -37,8 +37,7 @@ impl Start for Expr {
                 | Expr::Cast { expr, .. }
                 | Expr::Collate { expr, .. }
                 | Expr::Between { expr, .. }
-                | Expr::InList { expr, .. }
-                | Expr::InSubquery { expr, .. }
+                | Expr::In { expr, .. }
                 | Expr::Like { expr, .. } => expr,
                 Expr::Function(call) => return call.name.span(),
                 Expr::Case { case_token, .. } => return case_token.0.span,

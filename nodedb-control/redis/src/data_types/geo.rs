@@ -138,7 +138,7 @@ pub async fn add(client: &mut Client, words: &[Bytes]) -> Answer {
         return syntax();
     }
     let mut arguments = options.to_vec();
-    for place in places.chunks_exact(3) {
+    for place in places.as_chunks::<3>().0 {
         let score = Point::parse(&place[0], &place[1])?.hash(LATITUDE_MAX);
         arguments.extend([score.to_string().into(), place[2].clone()]);
     }

@@ -23,10 +23,7 @@ fn put_all(keys: &mut Keys<'_>, call: &Call) -> Answer<i64> {
     let fields = call.rest(2).iter().step_by(2).map(|field| &**field);
     keys.expect(ITEMS, name, entry.id, fields)?;
     let mut new = 0;
-    for pair in call.rest(2).chunks_exact(2) {
-        let [field, value] = pair else {
-            continue;
-        };
+    for [field, value] in call.rest(2).as_chunks().0 {
         new += i64::from(!keys.has_item(ITEMS, name, entry.id, field)?);
         keys.put_item(name, entry.id, field, Some(value))?;
     }

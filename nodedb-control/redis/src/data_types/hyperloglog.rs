@@ -59,7 +59,7 @@ impl Sketch {
         let mut registers = Vec::with_capacity(REGISTERS);
         match value.split_at_checked(HEADER_BYTES) {
             Some(([b'H', b'Y', b'L', b'L', 0, ..], dense)) if dense.len() == DENSE_BYTES => {
-                for bytes in dense.chunks_exact(3) {
+                for bytes in dense.as_chunks::<3>().0 {
                     let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
                     registers.extend([0, 6, 12, 18].map(|shift: u32| (bits >> shift) as u8 & 63));
                 }
@@ -102,7 +102,7 @@ impl Sketch {
                 _ => out.resize(SPARSE_BYTES_MAX + 1, 0),
             }
             if out.len() > SPARSE_BYTES_MAX {
-                let dense = self.0.chunks_exact(4).flat_map(|four| {
+                let dense = self.0.as_chunks::<4>().0.iter().flat_map(|four| {
                     let bits = four
                         .iter()
                         .rev()

@@ -61,7 +61,7 @@ fn options(call: &Call) -> Answer<(Options, usize)> {
 pub fn add(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let (options, first) = options(call)?;
     let mut given = Vec::new();
-    for pair in call.rest(first).chunks_exact(2) {
+    for pair in call.rest(first).as_chunks::<2>().0 {
         match float(&pair[0]) {
             Some(score) => given.push((score, &pair[1])),
             None => return fail("ERR value is not a valid float"),

@@ -171,7 +171,7 @@ pub fn write(keys: &mut Keys<'_>, call: &Call) -> Answer {
     };
     let names = call.rest(2).iter().step_by(2).map(|name| &**name);
     keys.expect(ITEMS, key, stream.id, names)?;
-    for record in call.rest(2).chunks_exact(2) {
+    for record in call.rest(2).as_chunks::<2>().0 {
         if record[1].is_empty() {
             keys.remove_item(ITEMS, key, stream.id, &record[0])?
         } else {

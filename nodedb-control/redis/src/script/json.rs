@@ -421,7 +421,7 @@ impl Reader<'_> {
 
 /// Reads one `\u` escape, or the two of a surrogate pair. Returns the character and the bytes that were read.
 fn unicode_escape(text: &[u8]) -> Option<(char, usize)> {
-    let units = text.chunks_exact(6).take(2).map_while(|escape| {
+    let units = text.as_chunks::<6>().0.iter().take(2).map_while(|escape| {
         let mut digits = escape.strip_prefix(b"\\u")?.iter();
         digits.try_fold(0_u16, |unit, digit| {
             Some(unit << 4 | char::from(*digit).to_digit(16)? as u16)

@@ -75,7 +75,6 @@ fn node(e: &Expr, out: &mut Printer<'_>) {
             kind,
             expr,
             data_type,
-            array: false,
             format: None,
         } => match kind {
             CastKind::DoubleColon => out.put((expr, "::", data_type)),
@@ -178,15 +177,17 @@ fn predicate(e: &Expr, out: &mut Printer<'_>) {
             let form = form.as_ref().map(|form| (" ", Words(form)));
             out.put((expr, " IS", not(negated), form, " NORMALIZED"));
         }
-        Expr::InList {
+        Expr::In {
             expr,
-            list,
+            target: ast::InTarget::List(list),
             negated,
+            global: false,
         } => out.put((expr, not(negated), " IN (", list, ")")),
-        Expr::InSubquery {
+        Expr::In {
             expr,
-            subquery,
+            target: ast::InTarget::Subquery(subquery),
             negated,
+            global: false,
         } => {
             out.put((expr, not(negated), " IN (", subquery, ")"));
         }

@@ -220,11 +220,11 @@ impl Print for ast::NamedWindowDefinition {
 impl Print for ast::OrderByExpr {
     fn print(&self, out: &mut Printer<'_>) {
         let Some(operator) = extension::sort_operator(self) else {
-            return out.put((&self.expr, Words(self.options)));
+            return out.put((&self.expr, Words(&self.options)));
         };
         let nulls = ast::OrderByOptions {
-            asc: None,
-            ..self.options
+            sort: None,
+            nulls_first: self.options.nulls_first,
         };
         out.put((&self.expr, " USING ", operator.symbol(), Words(nulls)));
     }
@@ -281,6 +281,7 @@ impl Print for ast::Join {
                 let (columns, alias) = extension::using(list);
                 out.put((join, " USING (", columns, ")", clause(" AS ", &alias)));
             }
+            JoinConstraint::UsingAlias(..) => out.put(Words(self)),
             JoinConstraint::Natural => match out.edits.joins.get(&self.relation.span().start) {
                 Some(columns) if columns.is_empty() => out.put((join, " ON true")),
                 Some(columns) => out.put((join, " USING (", columns, ")")),

@@ -161,14 +161,18 @@ impl Print for ast::MergeClause {
         ));
         match &self.action {
             MergeAction::Delete { .. } => out.put("DELETE"),
-            MergeAction::Update(update) if update.assignments.is_empty() => out.put("DO NOTHING"),
-            MergeAction::Update(update) => out.put(("UPDATE", Assignments(&update.assignments))),
+            MergeAction::DoNothing { .. } => out.put("DO NOTHING"),
+            MergeAction::Update(update) => match &update.kind {
+                ast::MergeUpdateKind::Set(list) => out.put(("UPDATE", Assignments(list))),
+                ast::MergeUpdateKind::Wildcard => out.put(Words(&self.action)),
+            },
             MergeAction::Insert(insert) => {
                 out.put("INSERT");
                 columns(&insert.columns, out);
                 match &insert.kind {
                     MergeInsertKind::Values(values) => out.put((" ", values)),
                     MergeInsertKind::Row => out.put(" DEFAULT VALUES"),
+                    MergeInsertKind::Wildcard => out.put(" *"),
                 }
             }
         }

@@ -353,7 +353,7 @@ fn into(parser: &mut Parser) -> ParseResult<ast::SelectInto> {
         temporary: prefix("temp temporary"),
         unlogged: prefix("unlogged"),
         table: prefix("table"),
-        name: parser.qualified_name()?,
+        targets: vec![Expr::CompoundIdentifier(parser.name_parts()?)],
     })
 }
 

@@ -36,10 +36,14 @@ pub(super) fn any(parser: &mut Parser) -> ParseResult<Statement> {
     if let ast::Statement::Query(query) = &mut statement
         && let Some(into) = take_into(&mut query.body)
     {
+        let parts = into.targets.into_iter().flat_map(|target| match target {
+            ast::Expr::CompoundIdentifier(parts) => parts,
+            _ => unreachable!("INTO is parsed as a name"),
+        });
         let table = CreateTable {
             is_temporary: into.temporary,
             query: Some(query.clone()),
-            ..CreateTable::new(into.name)
+            ..CreateTable::new(Vec::from_iter(parts).into())
         };
         return Ok(SchemaStatement::CreateTable(table).into());
     }
@@ -134,7 +138,8 @@ fn target_with(
         partitions: Vec::new(),
         json_path: None,
         sample: None,
-        index_hints: Vec::new(),
+        index_directives: Vec::new(),
+        inheritance: None,
     })
 }
 
@@ -195,6 +200,8 @@ fn insert(parser: &mut Parser) -> ParseResult<ast::Statement> {
     };
     Ok(ast::Statement::Insert(ast::Insert {
         insert_token,
+        by_name: false,
+        overriding: None,
         into: true,
         table,
         table_alias: alias.map(|alias| ast::TableAliasWithoutColumns {
@@ -281,7 +288,10 @@ fn arbiter(parser: &mut Parser) -> ParseResult<ConflictTarget> {
         _ => None,
     });
     Ok(match (names.collect(), condition) {
-        (Some(names), None) => ConflictTarget::Columns(names),
+        (Some(names), None) => ConflictTarget::Columns {
+            columns: names,
+            predicate: None,
+        },
         (_, condition) => extension::index_arbiter(elements, condition),
     })
 }
@@ -362,6 +372,8 @@ fn update(parser: &mut Parser) -> ParseResult<ast::Statement> {
         (2..5).any(|at| is_any(parser.ahead(at - 1), "unset") && is_any(parser.ahead(at), "set"));
     Ok(ast::Statement::Update(ast::Update {
         update_token,
+        on_cluster: None,
+        settings: None,
         table: without_joins(target(parser, if is_alias { "set" } else { "set unset" })?),
         assignments: assignments(parser)?,
         from: parser
@@ -398,6 +410,8 @@ fn delete(parser: &mut Parser) -> ParseResult<ast::Statement> {
     )?);
     Ok(ast::Statement::Delete(ast::Delete {
         delete_token,
+        on_cluster: None,
+        settings: None,
         from: ast::FromTable::WithFromKeyword(vec![table]),
         using: parser.after("using", from::list)?,
         selection: positioned_condition(parser)?,
@@ -434,7 +448,7 @@ fn merge(parser: &mut Parser) -> ParseResult<ast::Statement> {
     }))
 }
 
-/// `DO NOTHING` is an update without assignments, and `INSERT DEFAULT VALUES` an insert without values.
+/// `INSERT DEFAULT VALUES` is an insert without values.
 fn merge_clause(parser: &mut Parser) -> ParseResult<ast::MergeClause> {
     let when_token = parser.keyword("when")?;
     let is_matched = !parser.eat("not");
@@ -443,18 +457,18 @@ fn merge_clause(parser: &mut Parser) -> ParseResult<ast::MergeClause> {
     let predicate = parser.after("and", Grammar::expr)?;
     parser.need("then")?;
     let token = AttachedToken::from(parser.peek_token());
-    let update = |assignments| {
+    let action = if parser.eat("do nothing") {
+        MergeAction::DoNothing {
+            do_token: token,
+            nothing_token: AttachedToken::empty(),
+        }
+    } else if is_matched && parser.eat("update") {
         MergeAction::Update(ast::MergeUpdateExpr {
-            update_token: token.clone(),
-            assignments,
+            update_token: token,
+            kind: ast::MergeUpdateKind::Set(assignments(parser)?),
             update_predicate: None,
             delete_predicate: None,
         })
-    };
-    let action = if parser.eat("do nothing") {
-        update(Vec::new())
-    } else if is_matched && parser.eat("update") {
-        update(assignments(parser)?)
     } else if is_matched {
         MergeAction::Delete {
             delete_token: parser.keyword("delete")?,

@@ -59,7 +59,6 @@ pub(crate) fn set_config(statement: &ast::Statement) -> Option<SetConfig> {
                 kind: ast::CastKind::Cast,
                 expr: Box::new(Expr::Nested(Box::new((*argument).clone()))),
                 data_type,
-                array: false,
                 format: None,
             });
         }

@@ -77,7 +77,7 @@ impl Footprints {
     /// again. Returns false if too little credit is left, and the caller must then measure.
     pub fn spend_credit(&self, bytes: usize) -> bool {
         let rest = |credit: usize| (credit > bytes).then(|| credit - bytes);
-        self.credit.fetch_update(Relaxed, Relaxed, rest).is_ok()
+        self.credit.try_update(Relaxed, Relaxed, rest).is_ok()
     }
 
     fn measure(&self, of: Definition, row: impl FnOnce() -> Result<Vec<Value>>) -> Result<usize> {

@@ -170,7 +170,7 @@ pub async fn run_all(
 }
 
 fn prefetch_first_rows(state: &State, run: &Run, operations: &[PlacedOperation]) {
-    let mut rows: SmallVec<[_; PREFETCHED_MAX]> = SmallVec::new();
+    let mut rows: SmallVec<_, PREFETCHED_MAX> = SmallVec::new();
     for placed in operations {
         if let Some((key, collection)) = placed.operation.first_key().zip(run.collections.first())
             && let Ok(table) = state.table(placed.shard, *collection)

@@ -46,7 +46,7 @@ impl Sums {
     fn new(numbers: &[u64]) -> Sums {
         let mut sums = numbers.to_vec();
         for at in 1..=sums.len() {
-            let next = at + (at & at.wrapping_neg());
+            let next = at + at.isolate_lowest_one();
             if next <= sums.len() {
                 sums[next - 1] += sums[at - 1];
             }
@@ -68,7 +68,7 @@ impl Sums {
         let mut at = at + 1;
         while at <= self.0.len() {
             change(&mut self.0[at - 1]);
-            at += at & at.wrapping_neg();
+            at += at.isolate_lowest_one();
         }
     }
 }

@@ -103,7 +103,7 @@ impl SparseVectors {
 
 impl IndexMethod for SparseVectors {
     /// It answers no predicate.
-    type Source = std::convert::Infallible;
+    type Source = !;
     type Ranking = SparseRanking;
     type HashScan = SparseHashScan;
 

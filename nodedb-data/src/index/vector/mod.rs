@@ -259,7 +259,7 @@ impl Vectors {
 
 impl IndexMethod for Vectors {
     /// It answers no predicate.
-    type Source = std::convert::Infallible;
+    type Source = !;
     type Ranking = VectorRanking;
     type HashScan = VectorHashScan;
 

@@ -93,7 +93,7 @@ impl RowGroupBuilder {
     ) -> Result<()> {
         assert!(rows.len() <= PUSHED_MAX, "rows are pushed in small steps");
         let added = added.map(RowView::new).transpose()?;
-        let mut views: SmallVec<[RowView<'_>; PUSHED_MAX]> = SmallVec::new();
+        let mut views: SmallVec<RowView<'_>, PUSHED_MAX> = SmallVec::new();
         for (ordinal, version) in rows {
             let view = RowView::new(version.row)?;
             if OWN + view.columns() > self.columns.len() {

@@ -4,7 +4,6 @@
 //! nothing more has arrived, or when it has become large or old. A keepalive moves the position too, so that an idle
 //! subscription lets the publisher free its log. Only a stored position is confirmed (L4).
 
-use std::convert::Infallible;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -62,7 +61,7 @@ pub(super) async fn run(
     mut publisher: Publisher,
     slot: &str,
     confirms_before_commit: bool,
-) -> Result<Infallible> {
+) -> Result<!> {
     let (worker, position) = (attempt.session.worker().clone(), attempt.state.position);
     let started = publisher.start(slot, position, &attempt.definition.publications);
     unless_terminated(attempt.session.cancel(), started).await?;
@@ -111,7 +110,7 @@ async fn confirm(
 }
 
 impl Stream<'_> {
-    async fn run(&mut self) -> Result<Infallible> {
+    async fn run(&mut self) -> Result<!> {
         loop {
             match self.frames.buffered()? {
                 Some(frame) if frame.kind == b'd' => self.receive(frame.body).await?,

@@ -33,7 +33,7 @@ impl Running {
         let one_more = |tasks: u16| (tasks < most).then_some(tasks + 1);
         let counted = status
             .tasks
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_more);
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, one_more);
         counted.ok().map(|_| Running(status.clone()))
     }
 

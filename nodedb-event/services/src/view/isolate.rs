@@ -237,7 +237,7 @@ impl<'a> Isolator<'a> {
             let mut shown = String::new();
             text::format(value, &mut shown);
             shown.truncate(shown.floor_char_boundary(SHOWN_BYTES_MAX));
-            let shown = Some(shown).filter(|_| !value.is_null());
+            let shown = (!value.is_null()).then_some(shown);
             (self.view.columns[at].name.clone(), shown.into())
         });
         let shown = serde_json::Map::from_iter(shown);

@@ -275,7 +275,7 @@ impl<'a> Shapes<'a> {
         predicate.boxes(ewkb, distance, &mut search.boxes)?;
         for area in search.boxes.drain(..).map(envelope) {
             for tree in self.trees.iter().flatten() {
-                let found = budget::ticking(tree.locate_in_envelope_intersecting(&area));
+                let found = budget::ticking(tree.locate_in_envelope_intersecting(area));
                 search.pending.extend(found.map(|entry| entry.data));
             }
         }

@@ -3,7 +3,6 @@
 //! A text match or score is a column of a scan, as the row's key is. A view or a subquery above the scan does not list such
 //! columns, so [`Rel::expose`] adds them to its select list.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use nodedb_types::DataType;
@@ -291,7 +290,7 @@ impl Rel {
         }
         for slot in self.expressions_mut() {
             let taken = std::mem::replace(slot, Expr::bool(true));
-            let Ok(done) = taken.transform::<Infallible>(&mut |mut e| {
+            let Ok(done) = taken.transform::<!>(&mut |mut e| {
                 match &mut e {
                     Expr::Column { id, data_type, .. } if columns.contains(id) => {
                         used.push((*id, *data_type))

@@ -38,7 +38,7 @@ pub(in crate::function) trait Buffer {
     fn push_default(&mut self);
 
     /// Returns `None` if the values do not make an array of the type `returns`.
-    fn into_array(self, nulls: Option<NullBuffer>, returns: &DataType) -> Option<ArrayRef>;
+    fn into_arrow(self, nulls: Option<NullBuffer>, returns: &DataType) -> Option<ArrayRef>;
 }
 
 impl<O: Output> Output for Option<O> {
@@ -64,7 +64,7 @@ impl<T: ArrowNativeType> Buffer for Vec<T> {
         self.push(T::default());
     }
 
-    fn into_array(self, nulls: Option<NullBuffer>, returns: &DataType) -> Option<ArrayRef> {
+    fn into_arrow(self, nulls: Option<NullBuffer>, returns: &DataType) -> Option<ArrayRef> {
         let of = arrow_type(returns);
         if of.primitive_width() != Some(size_of::<T>()) {
             return None;
@@ -130,7 +130,7 @@ impl Buffer for BooleanBufferBuilder {
         self.append(false);
     }
 
-    fn into_array(mut self, nulls: Option<NullBuffer>, _: &DataType) -> Option<ArrayRef> {
+    fn into_arrow(mut self, nulls: Option<NullBuffer>, _: &DataType) -> Option<ArrayRef> {
         Some(Arc::new(BooleanArray::new(self.finish(), nulls)))
     }
 }
@@ -174,9 +174,9 @@ impl Buffer for NumericBuffer {
         }
     }
 
-    fn into_array(self, nulls: Option<NullBuffer>, returns: &DataType) -> Option<ArrayRef> {
+    fn into_arrow(self, nulls: Option<NullBuffer>, returns: &DataType) -> Option<ArrayRef> {
         match self {
-            NumericBuffer::Fixed(unscaled, ..) => unscaled.into_array(nulls, returns),
+            NumericBuffer::Fixed(unscaled, ..) => unscaled.into_arrow(nulls, returns),
             NumericBuffer::Encoded(offsets, bytes) => {
                 let offsets = OffsetBuffer::new(offsets.into());
                 let array = LargeBinaryArray::try_new(offsets, bytes.into(), nulls).ok()?;
@@ -271,7 +271,7 @@ impl Buffer for TextBuffer {
         self.offsets.push(self.text.len() as i32);
     }
 
-    fn into_array(self, nulls: Option<NullBuffer>, _: &DataType) -> Option<ArrayRef> {
+    fn into_arrow(self, nulls: Option<NullBuffer>, _: &DataType) -> Option<ArrayRef> {
         let offsets = OffsetBuffer::new(self.offsets.into());
         let array = StringArray::try_new(offsets, self.text.into_bytes().into(), nulls).ok()?;
         Some(Arc::new(array))

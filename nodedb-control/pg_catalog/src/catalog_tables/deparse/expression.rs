@@ -53,7 +53,6 @@ impl Analyzer<'_> {
                 kind: CastKind::Cast | CastKind::DoubleColon,
                 expr,
                 data_type,
-                array: false,
                 format: None,
             } => self.written_cast(e, expr, data_type),
             Expr::Collate { expr, collation } => {

@@ -172,8 +172,9 @@ impl Analyzer<'_> {
                 partitions,
                 json_path: None,
                 sample: _,
-                index_hints,
-            } if with_hints.is_empty() && partitions.is_empty() && index_hints.is_empty() => {
+                index_directives,
+                inheritance: None,
+            } if with_hints.is_empty() && partitions.is_empty() && index_directives.is_empty() => {
                 let name = schema_and_name(name)?;
                 let source = match args {
                     None => self.table(name, extension::is_only(factor))?,

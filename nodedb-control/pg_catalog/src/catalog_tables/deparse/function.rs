@@ -331,9 +331,12 @@ impl Analyzer<'_> {
                 .iter()
                 .find(|own| *own.without_implicit_casts() == node);
             let node = same.cloned().unwrap_or(node);
-            if !seen.contains(&(node.clone(), key.options.asc == Some(false))) {
+            if !seen.contains(&(
+                node.clone(),
+                key.options.sort == Some(ast::OrderBySort::Desc),
+            )) {
                 printed.push([sort_key(&node), vec![direction(key)?]].concat());
-                seen.push((node, key.options.asc == Some(false)));
+                seen.push((node, key.options.sort == Some(ast::OrderBySort::Desc)));
             }
         }
         Some(joined(printed, ", "))

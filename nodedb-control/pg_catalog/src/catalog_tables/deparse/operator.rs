@@ -121,15 +121,17 @@ impl Analyzer<'_> {
                 low,
                 high,
             } => self.between(expr, low, high, *negated),
-            Expr::InList {
+            Expr::In {
                 expr,
-                list,
+                target: ast::InTarget::List(list),
                 negated,
+                global: false,
             } => self.in_list(expr, list, *negated),
-            Expr::InSubquery {
+            Expr::In {
                 expr,
-                subquery,
+                target: ast::InTarget::Subquery(subquery),
                 negated,
+                global: false,
             } => Some(
                 self.over_subquery(expr, "=", subquery, true)?
                     .negated_if(*negated),
@@ -419,7 +421,7 @@ impl Analyzer<'_> {
         }
         let (left, mut arguments) = (self.expr(expr)?, vec![self.expr(pattern)?]);
         if let Some(escape) = escape {
-            arguments.push(self.literal(&escape.value)?);
+            arguments.push(self.expr(escape)?);
         }
         let right = match (operator, escape) {
             ("~", _) => self.plain_call("similar_to_escape", arguments)?,

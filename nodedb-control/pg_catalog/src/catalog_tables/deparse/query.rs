@@ -74,7 +74,10 @@ pub(super) fn direction(key: &ast::OrderByExpr) -> Option<Piece> {
         let nulls = if is_first { "FIRST" } else { "LAST" };
         return Some(text(format!(" USING {} NULLS {nulls}", operator.symbol())));
     }
-    let words = match (key.options.asc == Some(false), key.options.nulls_first) {
+    let words = match (
+        key.options.sort == Some(ast::OrderBySort::Desc),
+        key.options.nulls_first,
+    ) {
         (false, Some(true)) => " NULLS FIRST",
         (false, _) => "",
         (true, Some(false)) => " DESC NULLS LAST",
@@ -538,7 +541,7 @@ impl Analyzer<'_> {
         for key in order {
             let own = (
                 self.key(&key.expr, &mut query.columns, false)?,
-                key.options.asc == Some(false),
+                key.options.sort == Some(ast::OrderBySort::Desc),
             );
             if !seen.contains(&own) {
                 let before = if seen.is_empty() {

@@ -17,7 +17,6 @@
 
 mod analysis;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use nodedb_expr::expr::{ColumnId, Expr};
@@ -234,7 +233,7 @@ impl FailClosed<'_> {
             return e;
         }
         let Ok(mut e) =
-            e.map_children::<Infallible>(&mut |own| Ok(self.without_fixed_parts(own, succeeded)));
+            e.map_children::<!>(&mut |own| Ok(self.without_fixed_parts(own, succeeded)));
         if let Expr::Subquery(subquery) = &mut e {
             let mut pending = vec![&mut subquery.rel];
             while let Some(rel) = pending.pop() {
@@ -278,7 +277,7 @@ impl FailClosed<'_> {
         if !passes_null {
             return self.whole(e);
         }
-        let Ok(e) = e.map_children::<Infallible>(&mut |own| Ok(self.value(own)));
+        let Ok(e) = e.map_children::<!>(&mut |own| Ok(self.value(own)));
         e
     }
 
@@ -467,7 +466,7 @@ fn mark_calls(rel: &mut Rel, origin: CallOrigin) {
 }
 
 fn marked(e: Expr, origin: CallOrigin) -> Expr {
-    let Ok(e) = e.transform::<Infallible>(&mut |mut part| {
+    let Ok(e) = e.transform::<!>(&mut |mut part| {
         match &mut part {
             Expr::Routine { callee, .. } => mark(callee, origin),
             Expr::Subquery(own) => mark_calls(&mut own.rel, origin),

@@ -7,7 +7,6 @@
 //! * Any other search becomes a scalar subquery, which picks its row's value from those of all rows.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::rc::Rc;
 
 use nodedb_expr::expr::{ColumnId, Expr};
@@ -58,7 +57,7 @@ impl Searches {
                 scans.insert(extra.column, shared.clone());
             }
         });
-        let Ok(()) = rel.map_expressions::<Infallible>(&mut |mut e| {
+        let Ok(()) = rel.map_expressions::<!>(&mut |mut e| {
             if let Some((id, _)) = deferred(&e)
                 && let (Some(scan), Expr::Call { arguments, .. }) = (scans.get(&id), &mut e)
             {
@@ -79,7 +78,7 @@ impl Searches {
         if !keys.is_empty() {
             let lost = rel.expose_where_used(&keys, false);
             all.retain(|_, (scan, _)| !scan.row_key().iter().any(|own| lost.contains(own)));
-            let Ok(()) = rel.map_expressions::<Infallible>(&mut |mut e| {
+            let Ok(()) = rel.map_expressions::<!>(&mut |mut e| {
                 if deferred(&e).is_some_and(|(id, _)| !all.contains_key(&id))
                     && let Expr::Call { arguments, .. } = &mut e
                 {
@@ -111,8 +110,7 @@ impl Searches {
         self.join_matches(graph, rel);
         let mut replaced = Vec::new();
         for e in Vec::from_iter(rel.expressions().into_iter().cloned()) {
-            let Ok(e) =
-                e.transform::<Infallible>(&mut |e| Ok(self.value(graph, rel, &e).unwrap_or(e)));
+            let Ok(e) = e.transform::<!>(&mut |e| Ok(self.value(graph, rel, &e).unwrap_or(e)));
             replaced.push(e);
         }
         for (slot, e) in rel.expressions_mut().into_iter().zip(replaced) {

@@ -4,7 +4,6 @@
 //! itself. That makes it a correlated query, which [`super::lateral`] runs for each row of the other side.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::search::deferred;
@@ -18,7 +17,7 @@ use crate::relational::graph::{filter, for_subqueries, kept, one_row, substitute
 /// one. Fails with 0A000 if a search has no such join.
 pub(super) fn correlate(rel: &mut Rel, has_key: &dyn Fn(ColumnId) -> bool) -> Result<bool> {
     let mut calls = BTreeMap::new();
-    let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
+    let Ok(()) = rel.map_expressions::<!>(&mut |e| {
         let Some((id, _)) = deferred(&e).filter(|(id, _)| !has_key(*id)) else {
             return Ok(e);
         };

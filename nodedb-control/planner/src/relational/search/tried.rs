@@ -2,8 +2,6 @@
 //!
 //! The subplan runs for each distinct combination of the columns that the expression reads. A run that fails has no row.
 
-use std::convert::Infallible;
-
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::search::Subplan;
 use nodedb_expr::rel::{Rel, Subquery, SubqueryKind};
@@ -19,7 +17,7 @@ pub(super) fn isolate(rel: &mut Rel) {
     }
     // A run rewrites the searches of its subplan, and gives them ids from `FIRST_ID` on.
     let mut graph = Graph::numbered_from(FIRST_ID + FIRST_ID / 2);
-    let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
+    let Ok(()) = rel.map_expressions::<!>(&mut |e| {
         let Some(inner) = e.tried().filter(|_| needs_subplan(&e)) else {
             return Ok(e);
         };

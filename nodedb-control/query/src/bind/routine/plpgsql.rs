@@ -45,7 +45,6 @@ pub fn named_type(
         kind: ast::CastKind::Cast,
         expr: Box::new(Sql::parameter(1).expr()?),
         data_type: written.clone(),
-        array: false,
         format: None,
     };
     let query = sql!("SELECT {}", Sql::expression(&cast));

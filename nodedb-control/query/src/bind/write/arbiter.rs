@@ -4,7 +4,6 @@
 //! order. A partial index matches only if its condition follows from the clause's.
 
 use std::cmp::Ordering;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use nodedb_expr::coercion::{is_integer, is_lossless};
@@ -174,7 +173,7 @@ fn over(binder: &mut Binder<'_>, relation: &NamedRelation, written: &ast::Expr) 
 fn without_precision(e: Expr) -> Expr {
     let is_exact = |of: DataType| is_integer(of) || matches!(of, DataType::Numeric(_));
     let simplify = &mut |part: Expr| {
-        Ok::<_, Infallible>(match part {
+        Ok::<_, !>(match part {
             Expr::Cast {
                 operand,
                 to: to @ DataType::Numeric(size),

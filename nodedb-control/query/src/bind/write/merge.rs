@@ -121,23 +121,28 @@ impl Binder<'_> {
                 self.may_write(collection, Privilege::Delete, &[])?;
                 Action::Delete
             }
+            ast::MergeAction::DoNothing { .. } => {
+                // `DO NOTHING` shows which rows match, so it needs the privilege to read.
+                let table = crate::bind::permit::Relation::Table(scan.collection.clone());
+                self.reads(table, &scan.columns, false)?;
+                Action::Nothing
+            }
             ast::MergeAction::Update(update) => {
-                if update.assignments.is_empty() {
-                    // `DO NOTHING` shows which rows match, so it needs the privilege to read.
-                    let table = crate::bind::permit::Relation::Table(scan.collection.clone());
-                    self.reads(table, &scan.columns, false)?;
-                    Action::Nothing
-                } else {
-                    let assignments = self.assignments(&update.assignments, scan)?;
-                    let columns: Vec<usize> = assignments.iter().map(|(at, _)| *at).collect();
-                    self.may_write(collection, Privilege::Update, &columns)?;
-                    Action::Update(assignments)
-                }
+                let ast::MergeUpdateKind::Set(written) = &update.kind else {
+                    return Err(Failure::unsupported("UPDATE SET * in MERGE"));
+                };
+                let assignments = self.assignments(written, scan)?;
+                let columns: Vec<usize> = assignments.iter().map(|(at, _)| *at).collect();
+                self.may_write(collection, Privilege::Update, &columns)?;
+                Action::Update(assignments)
             }
             ast::MergeAction::Insert(insert) => {
                 match &insert.kind {
                     ast::MergeInsertKind::Values(values) => {
                         self.merge_insert(&insert.columns, values, collection)?
+                    }
+                    ast::MergeInsertKind::Wildcard => {
+                        return Err(Failure::unsupported("INSERT * in MERGE"));
                     }
                     // DEFAULT VALUES.
                     ast::MergeInsertKind::Row => self.merged_row(collection, &[], Vec::new())?,

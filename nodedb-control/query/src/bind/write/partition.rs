@@ -8,7 +8,6 @@
 //! divides them. An `UPDATE` that sets a part of a key does that too: a row that changes its leaf is deleted and inserted.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, new_null_array};
@@ -193,7 +192,7 @@ impl Destination<'_> {
                 };
             }
         });
-        let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
+        let Ok(()) = rel.map_expressions::<!>(&mut |e| {
             Ok(if matches!(e, Expr::Column { .. }) && !root.has_score() {
                 self.own(e)
             } else {

@@ -15,7 +15,7 @@ fn rows_give_back_what_they_were_made_of() {
         identity: not_null.then_some(Identity::ByDefault),
         is_generated: !not_null,
         is_hidden: !not_null,
-        collation: Some("de-x-icu".to_owned()).filter(|_| not_null),
+        collation: not_null.then(|| "de-x-icu".to_owned()),
         domain: not_null.then_some(CollectionId(7)),
     };
     let collection = Collection {

@@ -1,7 +1,6 @@
 //! The filters, projections and joins of a lazy query.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::take;
@@ -132,7 +131,7 @@ impl Compute {
 
 /// Makes each uncorrelated subquery run at most once, however many rows reach it.
 fn with_shared_subqueries(run: &Run, e: Expr) -> Expr {
-    let Ok(e) = e.transform::<Infallible>(&mut |mut part| {
+    let Ok(e) = e.transform::<!>(&mut |mut part| {
         if let Expr::Subquery(subquery) = &mut part
             && stands_alone(&mut subquery.rel)
         {

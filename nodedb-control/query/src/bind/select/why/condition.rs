@@ -75,8 +75,7 @@ fn operands(e: &ast::Expr) -> Vec<&ast::Expr> {
         E::Like { expr, pattern, .. }
         | E::ILike { expr, pattern, .. }
         | E::SimilarTo { expr, pattern, .. } => vec![expr, pattern],
-        E::InList { expr, .. }
-        | E::InSubquery { expr, .. }
+        E::In { expr, .. }
         | E::IsNull(expr)
         | E::IsNotNull(expr)
         | E::IsTrue(expr)
