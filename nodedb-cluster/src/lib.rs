@@ -8,7 +8,6 @@
 //! | `driver` | connects a link to Raft; the lease |
 //! | `raft_log`, `machine` | openraft's storage: the log on disk, and what is applied |
 //! | `identity`, `wire`, `pool`, `transport`, `serve` | certificates, messages, and both sides of a connection between nodes |
-//! | `messages` | keeps the layout of Raft's messages where openraft's differs |
 //! | `snapshot`, `staging` | copies a data directory to a node that the log cannot bring up to date |
 //! | `catch_up` | keeps the log that such a node needs |
 //! | `monitor`, `lag`, `roles` | health, the truncation of the log, and changes of the members |
@@ -44,7 +43,7 @@ pub mod version;
 mod watch;
 mod wire;
 
-use raft::{greeting, history, machine, messages, roles, shared, snapshot};
+use raft::{greeting, history, machine, roles, shared, snapshot};
 
 pub use self::raft_log::LogTail;
 pub use node::{Cluster, ClusterConfig, Handle};

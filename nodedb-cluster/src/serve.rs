@@ -17,12 +17,12 @@ use crate::ancestry::OUTDATED;
 use crate::identity::{ANY_GENERATION, fingerprint, generation_of};
 use crate::keyring::{Credential, FIRST_GENERATION, Trust, newest_in};
 use crate::link::closed_timestamp;
-use crate::messages::AppendResponse;
 use crate::shared::{Event, LAGGING, LEASE, Shared, not_of};
 use crate::tenures::Tenures;
 use crate::transport::Client;
 use crate::types::{NodeId, invalid, version_needed};
 use crate::version::{ANCESTRY, KEY_ROTATION, NodeRecord, READ_REPLICAS, RECEIPTS, too_old};
+use crate::wire::messages::AppendResponse;
 use crate::wire::{
     self, CONNECT_MAX, GREETING_BYTES_MAX, Hello, Purpose, Request, Response, Stream, within,
 };

@@ -16,12 +16,12 @@ use tokio::sync::{mpsc, oneshot};
 use crate::ancestry::OUTDATED;
 use crate::link::{Body, Command};
 use crate::machine::Snapshot;
-use crate::messages::AppendResponse;
 use crate::pool::Pool;
 use crate::shared::Shared;
 use crate::snapshot;
 use crate::types::{Entry, LeaderId, NodeId, Position, Types, Vote, invalid, lock};
 use crate::version::NodeRecord;
+use crate::wire::messages::AppendResponse;
 use crate::wire::{self, Purpose, Request, Response, within};
 
 /// The time for an answer. After that the connection is given up: TCP would take long to recover from a partition.

@@ -1,5 +1,7 @@
 //! The messages between nodes, and the connection that carries them. `docs/format/raft.md` has the bytes.
 
+pub mod messages;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
@@ -15,11 +17,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, TlsStream};
 
+use self::messages::{AppendResponse, Candidacy};
 use crate::ancestry::AncestryReport;
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::link::Blob;
-use crate::messages::{AppendResponse, Candidacy};
 use crate::tenures::Tenures;
 use crate::types::{NodeId, Position, Types, Vote, decode, encode, invalid};
 use crate::version::{Generation, NodeRecord, OLDEST, Release};

@@ -21,6 +21,7 @@ use nodedb_files::bucket::{CheckWanted, Entry, Reply};
 use nodedb_files::location::Url;
 use nodedb_types::{Failure, Result, SqlState};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path as Key;
 use object_store::{
@@ -44,6 +45,7 @@ const PART_BYTES_MIN: usize = 8 << 20;
 const PARTS_PER_SIZE: usize = 1000;
 /// The most bytes that one request reads into memory (B1). The files of a backup are far smaller.
 pub(crate) const READ_BYTES_MAX: u64 = 128 << 20;
+const INVALID_REQUEST: &str = "the request is not valid";
 
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -167,7 +169,7 @@ impl Bucket {
                         | Err(Error::NotFound { .. }
                             | Error::AlreadyExists { .. }
                             | Error::Precondition { .. })
-                );
+                ) || answer.as_ref().is_err_and(is_invalid_request);
                 if is_definite || tries + 1 == TRIES_MAX || began.elapsed() > RETRY_TIME_MAX {
                     return answer;
                 }
@@ -221,8 +223,8 @@ impl Bucket {
             }
             (self.check)()
         })?;
-        // The library panics on an endpoint or a credential that does not fit into a request.
-        answer.map_err(|_| inaccessible(&self.url(""), "the request is not valid"))
+        // The library may panic on an endpoint or a credential that does not fit into a request.
+        answer.map_err(|_| inaccessible(&self.url(""), INVALID_REQUEST))
     }
 
     fn run<T, F, R>(&self, key: &str, request: R) -> Result<T>
@@ -421,7 +423,18 @@ fn existing<T>(answer: Answer<T>) -> Answer<Option<T>> {
     }
 }
 
+/// Whether the request could not be built. The library's message may then repeat a credential.
+fn is_invalid_request(error: &Error) -> bool {
+    let first: &(dyn std::error::Error + 'static) = error;
+    std::iter::successors(Some(first), |cause| cause.source())
+        .filter_map(|cause| cause.downcast_ref::<HttpError>())
+        .any(|cause| cause.kind() == HttpErrorKind::InvalidRequest)
+}
+
 fn failure(url: &str, error: &Error) -> Failure {
+    if is_invalid_request(error) {
+        return inaccessible(url, INVALID_REQUEST);
+    }
     if matches!(error, Error::Precondition { .. }) {
         let message = format!("\"{url}\" was replaced while it was read");
         return Failure::new(SqlState::IoError, message);

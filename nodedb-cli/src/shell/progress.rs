@@ -34,7 +34,7 @@ impl Progress {
     /// Keeps redrawing the progress line until the future is dropped.
     pub async fn run(&self, client: &Client) -> ! {
         if !io::stderr().is_terminal() || super::editor::is_dumb() {
-            std::future::pending::<()>().await;
+            std::future::pending::<!>().await;
         }
         let begin = Instant::now();
         // reason: a quick statement needs no progress.

@@ -3,7 +3,6 @@
 pub(crate) mod greeting;
 pub(crate) mod history;
 pub(crate) mod machine;
-pub(crate) mod messages;
 pub(crate) mod roles;
 pub(crate) mod shared;
 pub(crate) mod snapshot;

@@ -114,9 +114,13 @@ pub(crate) fn cargo(root: &Path, arguments: &[&str]) -> Result<String> {
     Ok(String::from_utf8(out.stdout)?)
 }
 
-/// Runs `cargo metadata` in `root`.
+/// Runs `cargo metadata` in `root`. It leaves out what only other platforms build.
 pub(crate) fn metadata(root: &Path) -> Result<Value> {
-    let json = cargo(root, &["metadata", "--format-version=1", "--locked"])?;
+    let platform = "--filter-platform=host-tuple";
+    let json = cargo(
+        root,
+        &["metadata", "--format-version=1", "--locked", platform],
+    )?;
     Ok(serde_json::from_str(&json)?)
 }
 

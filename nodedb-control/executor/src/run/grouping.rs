@@ -13,7 +13,7 @@ use datafusion_expr::AggregateUDF;
 use datafusion_functions_aggregate as aggregates;
 use datafusion_physical_expr::PhysicalExpr;
 use datafusion_physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
-use datafusion_physical_expr::expressions::{Column, lit};
+use datafusion_physical_expr::expressions::{CaseExpr, Column, lit};
 use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
 use futures::{StreamExt, stream};
 use nodedb_expr::expr::{ColumnId, Expr};
@@ -407,13 +407,21 @@ impl Part {
             // It sorts and tells duplicates apart itself.
             arguments.extend(call.order.iter().map(|k| cells.add(&k.expr, Form::Plain)));
         }
+        let mut filter = call.filter.as_ref().map(|e| cells.add(e, Form::Plain));
+        // The library copies all columns for each filter, which is quadratic in a pivot. These aggregates ignore NULL.
+        let ignores_nulls = has_small_state(call) && matches!(call.on_error, OnError::Fail);
+        if let Some(filter) = filter.take_if(|_| ignores_nulls) {
+            let value = arguments.pop().unwrap_or_else(|| filter.clone());
+            let case = CaseExpr::try_new(None, vec![(filter, value)], None);
+            arguments.push(Arc::new(case.expect("it has a branch")));
+        }
         if arguments.is_empty() {
             arguments.push(lit(1i64));
         }
         Part {
             function: caught::of(function(call), call.on_error),
             arguments,
-            filter: call.filter.as_ref().map(|e| cells.add(e, Form::Plain)),
+            filter,
             distinct: call.distinct && !collects,
         }
     }

@@ -18,8 +18,8 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use datafusion_common::Result;
@@ -300,16 +300,18 @@ impl SpillFile for TemporaryFile {
     }
 
     fn open_writer(&self) -> Result<Box<dyn SpillWriter>> {
-        Ok(Box::new(Writer(self.clone())))
+        Ok(Box::new(Writer(Arc::downgrade(&self.0))))
     }
 }
 
-struct Writer(TemporaryFile);
+/// It does not keep its file. The library hands the writer of a cancelled query to a task, which may run much later.
+struct Writer(Weak<Named>);
 
 impl io::Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let file = TemporaryFile(self.0.upgrade().ok_or(ErrorKind::NotFound)?);
         // The failure is found again by `error::unwrap`.
-        self.0.append(bytes).map_err(io::Error::other)?;
+        file.append(bytes).map_err(io::Error::other)?;
         Ok(bytes.len())
     }
 
@@ -436,5 +438,8 @@ pub(super) mod tests {
             .flat_map(|piece| piece.unwrap())
             .collect();
         assert!(read == bytes);
+        drop(file);
+        assert!(writer.write_all(b"late").is_err());
+        files.create().unwrap().append(&bytes).unwrap();
     }
 }

@@ -48,17 +48,17 @@ const STRUCT: u8 = 12;
 /// `i`nteger, `d`ouble, `t`ext or `s`truct. A capital letter is a list, and `-` is any type.
 ///
 /// The decoder reads a known field with its proper type, whatever type the file declares. So a wrong declaration would hide
-/// the following bytes from the checks.
+/// the following bytes from the checks. Each release of the decoder may know more fields.
 type Layout = fn(&[i16]) -> &'static str;
 
-const STATISTICS: &str = "ttiittbb";
+const STATISTICS: &str = "ttiittbbi";
 
 fn footer_layout(path: &[i16]) -> &'static str {
     match path {
         [] => "iSiSStS",
         // `SchemaElement`, and its `LogicalType`
         [2] => "iiitiiiiis",
-        [2, 10] => "ssssssss-sssssssss",
+        [2, 10] => "ssssssss-ssssssssss",
         [2, 10, 5] => "ii",
         [2, 10, 7 | 8] => "bs",
         [2, 10, 7 | 8, 2] => "sss",
@@ -77,7 +77,7 @@ fn footer_layout(path: &[i16]) -> &'static str {
         // `SortingColumn`, `KeyValue` and `ColumnOrder`
         [4, 4] => "ibb",
         [5] => "tt",
-        [7] => "s",
+        [7] => "sss",
         _ => "",
     }
 }
@@ -492,5 +492,13 @@ mod tests {
         assert_eq!(read_page_header(one_entry).unwrap().0, one_entry[..7]);
         let many: &[u8] = b"\x25\x08\x5c\x15\xfe\xff\xff\xff\x0f\x00\x00data";
         assert!(read_page_header(many).is_err());
+    }
+
+    #[test]
+    fn a_field_cannot_hide_bytes_behind_another_type() {
+        // The count of NaNs in the statistics of a data page, as an integer and as a string.
+        let integer: &[u8] = b"\x25\x08\x3c\x5c\x96\x00\x00\x00\x00data";
+        let string: &[u8] = b"\x25\x08\x3c\x5c\x98\x00\x00\x00\x00data";
+        assert!(read_page_header(integer).is_ok() && read_page_header(string).is_err());
     }
 }
