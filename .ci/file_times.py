@@ -31,7 +31,7 @@ def record(saved):
 
 def restore(saved):
     # A build after the record may have compiled other sources.
-    built = saved.parent.glob("**/.fingerprint/*/invoked.timestamp")
+    built = saved.parent.glob("**/invoked.timestamp")
     if not saved.exists() or any(own.stat().st_mtime_ns >= saved.stat().st_mtime_ns for own in built):
         return
     known = json.loads(saved.read_text())
