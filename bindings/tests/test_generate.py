@@ -64,8 +64,10 @@ class Languages(unittest.TestCase):
         with open(os.environ["NODEDB_TEST_ARTIFACTS"]) as messages:
             built = [message for message in map(json.loads, messages) if message["reason"] == "compiler-artifact"]
         crates = {one["target"]["name"]: one["filenames"][0] for one in built}
-        dependencies = os.path.dirname(crates["tokio"])
-        rustc = ["rustc", "--edition=2024", "--error-format=short", "-Cstrip=debuginfo", f"-Ldependency={dependencies}"]
+        # Cargo builds each crate in a folder of its own.
+        folders = {os.path.dirname(file) for one in built for file in one["filenames"]}
+        rustc = ["rustc", "--edition=2024", "--error-format=short", "-Cstrip=debuginfo"]
+        rustc += [f"-Ldependency={folder}" for folder in sorted(folders)]
         rustc += [f"--extern={name}={crates[name]}" for name in ["nodedb_client", "tokio"]]
         run("./program", URL, cwd=self.check("rust", "program.rs.in", rustc, r"^program.rs:(\d+):\d+: error"))
 

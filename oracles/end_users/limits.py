@@ -92,11 +92,14 @@ def copying_operators(site):
     for sql in [
         *(f"SELECT count(x) FROM (SELECT {call} OVER () AS x FROM generate_series(1, 1000) g) t" for call in calls),
         f"SELECT x FROM (SELECT {large} || g AS x, g FROM generate_series(1, 1) g OFFSET 0) t GROUP BY x, CUBE ({cube})",
-        f"SELECT count(*) FROM ({wide} UNION {wide}) u",
         f"SELECT {maximums} FROM notes GROUP BY id",
     ]:
         with little_memory(site, sql[:70]):
             site.check(eve.postgres(sql) in NO_MEMORY, f"no refusal of {sql[:70]}")
+    # This one can spill.
+    with little_memory(site, "a wide union"):
+        answer = eve.postgres(f"SELECT count(*) FROM ({wide} UNION {wide}) u")
+        site.check(answer == [[200]] or answer in NO_MEMORY, f"a wide union gave {answer}")
 
 
 def listed(item, count):

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use nodedb_types::value::{Array, Dimension, Element, Record};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, text, untrusted_json};
-use serde::Deserialize;
 use serde_json::Value as Json;
-use serde_json::value::RawValue;
+
+use crate::json_text;
 
 /// Converts a JSON parameter to a value of `data_type`. `json` must be valid JSON without surrounding whitespace. It
 /// is passed as text so that long numbers are not rounded.
@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 pub fn parameter(json: &str, data_type: &DataType) -> Result<Value> {
     match data_type {
         DataType::Array(element) if json.starts_with('[') => array(json, *element, parameter),
-        _ if json.starts_with('"') => text::parse(&decode::<String>(json)?, data_type),
+        _ if json.starts_with('"') => text::parse(&string(json)?, data_type),
         _ => read(json, data_type),
     }
 }
@@ -35,15 +35,15 @@ pub fn read(json: &str, data_type: &DataType) -> Result<Value> {
     match (json.as_bytes().first(), data_type) {
         (Some(b'n'), _) => Ok(Value::Null),
         _ if data_type.is_json() => text::parse(json, data_type),
-        (Some(b'"'), _) => text::parse(&decode::<String>(json)?, data_type),
+        (Some(b'"'), _) => text::parse(&string(json)?, data_type),
         (Some(b'['), _) if data_type.is_dense_vector() => text::parse(json, data_type),
         (Some(b'['), DataType::Array(element)) => array(json, *element, read),
         (Some(b'{'), DataType::Record(of)) if let Some(fields) = of.fields() => {
-            let mut members: BTreeMap<String, &RawValue> = decode(json)?;
+            let mut members = BTreeMap::from_iter(json_text::members(json).map_err(malformed)?);
             let values = fields
                 .iter()
                 .map(|field| match members.remove(&field.name) {
-                    Some(member) => read(member.get(), &field.data_type),
+                    Some(member) => read(member, &field.data_type),
                     None => Ok(Value::Null),
                 });
             let values = values.collect::<Result<Vec<Value>>>()?;
@@ -59,13 +59,15 @@ pub fn read(json: &str, data_type: &DataType) -> Result<Value> {
 }
 
 /// Fails with 22P02, such as for half of a surrogate pair.
-fn decode<'a, T: Deserialize<'a>>(json: &'a str) -> Result<T> {
-    serde_json::from_str(json).map_err(|error| {
-        Failure::new(
-            SqlState::InvalidTextRepresentation,
-            format!("invalid JSON in a parameter: {error}"),
-        )
-    })
+fn string(json: &str) -> Result<String> {
+    serde_json::from_str(json).map_err(malformed)
+}
+
+fn malformed(error: serde_json::Error) -> Failure {
+    Failure::new(
+        SqlState::InvalidTextRepresentation,
+        format!("invalid JSON in a parameter: {error}"),
+    )
 }
 
 /// An array parameter. Nested JSON arrays are further dimensions, unless the elements are written as arrays themselves.
@@ -75,16 +77,15 @@ fn array(
     read: fn(&str, &DataType) -> Result<Value>,
 ) -> Result<Value> {
     let of = DataType::from(element);
-    let is_nested =
-        |item: &&RawValue| item.get().starts_with('[') && !of.is_json() && !of.is_dense_vector();
+    let is_nested = |item: &&str| item.starts_with('[') && !of.is_json() && !of.is_dense_vector();
     budget::scan(json.len());
-    let mut items: Vec<&RawValue> = decode(json)?;
+    let mut items = json_text::elements(json).map_err(malformed)?;
     let mut shape = vec![Dimension::of_length(items.len())];
     while items.first().is_some_and(is_nested) {
         Dimension::check_count(shape.len() + 1)?;
         let mut length = None;
         for part in budget::ticking(std::mem::take(&mut items)) {
-            match decode::<Vec<&RawValue>>(part.get()) {
+            match json_text::elements(part) {
                 Ok(part) if part.len() == *length.get_or_insert(part.len()) => items.extend(part),
                 _ => {
                     let message = "nested arrays must have matching dimensions";
@@ -94,13 +95,13 @@ fn array(
         }
         shape.extend(length.map(Dimension::of_length));
     }
-    let items = budget::ticking(items).map(|item| read(item.get(), &of));
+    let items = budget::ticking(items).map(|item| read(item, &of));
     Array::shaped(element, &shape, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
 }
 
 /// Validates a JSON text and returns it without surrounding whitespace. Fails with 22P02 if it is malformed.
 pub fn validated(json: &str) -> Result<&str> {
-    decode::<&RawValue>(json).map(RawValue::get)
+    json_text::validated(json).map_err(malformed)
 }
 
 /// Checks that parsing a valid JSON text into [`Json`] loses nothing. Fails with 22003 if a number would be rounded,

@@ -19,6 +19,7 @@
 //! | [`subscriber`] | subscriptions to the publications of another server |
 //! | [`sync`] | offline sync |
 //! | [`publisher`] | replication slots and their output plugins |
+//! | [`json_text`] | the parts of a JSON text, as they are written |
 //! | [`json_value`] | values as JSON, for sync and the listeners |
 //! | `listing`, `end_users`, `functions`, `statements` | the views, functions and statements that control passes on |
 
@@ -29,6 +30,7 @@ mod end_users;
 mod functions;
 pub mod group;
 pub mod json_size;
+pub mod json_text;
 pub mod json_value;
 mod listing;
 pub mod live;

@@ -97,7 +97,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-event/services",
         "analyze stream topic group live consumer trigger webhook embedding view supervisor schedule \
-         retention listing end_users json_size json_value sync subscriber publisher functions statements",
+         retention listing end_users json_size json_text json_value sync subscriber publisher functions statements",
     ),
     (
         "nodedb-control/sql",

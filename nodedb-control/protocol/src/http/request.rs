@@ -12,14 +12,13 @@ use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_expr::catalog::similar;
 use nodedb_query::plans::Prepared;
+use nodedb_services::json_text;
 use nodedb_services::json_value::parameter;
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::setting::SettingStatement;
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, untrusted_json};
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
-use serde_json::value::RawValue;
 
 use super::cancel::Named;
 use super::decoded::BodyMemory;
@@ -35,7 +34,7 @@ pub struct Text {
 }
 
 /// The parameters of a statement as raw JSON, so that numbers keep all their digits.
-pub type Params = Vec<Box<RawValue>>;
+pub type Params = Vec<Box<str>>;
 
 /// A decoded query request: one statement, or a list of statements that takes effect atomically.
 #[derive(Debug, Default)]
@@ -152,10 +151,10 @@ impl Text {
         let read = |params: &Params, types: &[DataType]| -> Result<Arc<[Value]>> {
             let values = params.iter().zip(types);
             values
-                .map(|(json, data_type)| parameter(json.get(), data_type))
+                .map(|(json, data_type)| parameter(json, data_type))
                 .collect()
         };
-        let bytes: usize = self.params.iter().map(|json| json.get().len()).sum();
+        let bytes: usize = self.params.iter().map(|json| json.len()).sum();
         let attempt = || nodedb_types::budget::attempt(|| read(&self.params, &prepared.parameters));
         let values = match (bytes <= ROW_BYTES_MAX).then(attempt).flatten() {
             Some(values) => values?,
@@ -235,32 +234,7 @@ fn check_alone(statement: &Statement) -> Result<()> {
 
 /// The members of a JSON object as they were sent, in order: of two with one name a map would keep
 /// the later, and nobody would hear of the other.
-struct Members<'a>(Vec<(String, &'a RawValue)>);
-
-impl<'de> Deserialize<'de> for Members<'de> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Members<'de>, D::Error> {
-        struct Reader;
-        impl<'de> Visitor<'de> for Reader {
-            type Value = Members<'de>;
-
-            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("an object")
-            }
-
-            fn visit_map<A: MapAccess<'de>>(
-                self,
-                mut map: A,
-            ) -> std::result::Result<Members<'de>, A::Error> {
-                let mut members = Vec::new();
-                while let Some(member) = map.next_entry()? {
-                    members.push(member);
-                }
-                Ok(Members(members))
-            }
-        }
-        from.deserialize_map(Reader)
-    }
-}
+struct Members<'a>(Vec<(String, &'a str)>);
 
 impl<'a> Members<'a> {
     /// Each at most once, and only these.
@@ -282,9 +256,9 @@ impl<'a> Members<'a> {
     }
 
     /// Removes a member, and returns its text.
-    fn take(&mut self, wanted: &str) -> Option<&'a [u8]> {
+    fn take(&mut self, wanted: &str) -> Option<&'a str> {
         let at = self.0.iter().position(|(name, _)| name == wanted)?;
-        Some(self.0.swap_remove(at).1.get().as_bytes())
+        Some(self.0.swap_remove(at).1)
     }
 
     /// Removes a member, and decodes it.
@@ -292,8 +266,8 @@ impl<'a> Members<'a> {
         let Some(text) = self.take(wanted) else {
             return Ok(None);
         };
-        untrusted_json::check_names(text).map_err(|error| invalid(error.to_string()))?;
-        decode(text, usize::MAX, memory).map(Some)
+        untrusted_json::check_names(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+        decode(text, usize::MAX, memory, serde_json::from_str).map(Some)
     }
 
     /// Takes `sql` and `params` out.
@@ -304,23 +278,35 @@ impl<'a> Members<'a> {
             None => return Err(malformed("the body lacks \"sql\"".to_owned())),
         };
         let params = match self.take("params") {
-            None | Some(b"null") => Vec::new(),
-            Some(list @ [b'[', ..]) => decode(list, 1, memory)?,
+            None | Some("null") => Vec::new(),
+            Some(list) if list.starts_with('[') => decode(list, 1, memory, params)?,
             Some(_) => return Err(invalid("\"params\" must be an array".to_owned())),
         };
         Ok(Text { sql, params })
     }
 }
 
-/// Decodes a part of the body. `levels`: how many levels of it `T` decodes, and does not keep as text.
-fn decode<'a, T: Deserialize<'a>>(
-    json: &'a [u8],
+/// Splits a JSON array into parameters.
+pub(super) fn params(list: &str) -> serde_json::Result<Params> {
+    Ok(json_text::elements(list)?
+        .into_iter()
+        .map(Box::from)
+        .collect())
+}
+
+/// Decodes a part of the body. `levels`: how many levels of it `read` decodes, and does not keep as text.
+fn decode<'a, T>(
+    json: &'a str,
     levels: usize,
     memory: &mut BodyMemory,
+    read: impl FnOnce(&'a str) -> serde_json::Result<T>,
 ) -> Result<T> {
-    memory.count_levels(json, levels)?;
-    serde_json::from_slice(json)
-        .map_err(|e| malformed(format!("the body is not a valid JSON query: {e}")))
+    memory.count_levels(json.as_bytes(), levels)?;
+    read(json).map_err(no_query)
+}
+
+fn no_query(error: impl std::fmt::Display) -> Failure {
+    malformed(format!("the body is not a valid JSON query: {error}"))
 }
 
 fn invalid(message: String) -> Failure {
@@ -332,7 +318,8 @@ fn malformed(message: String) -> Failure {
 }
 
 fn json(body: &[u8], memory: &mut BodyMemory) -> Result<Query> {
-    let mut members: Members<'_> = decode(body, 1, memory)?;
+    let body = str::from_utf8(body).map_err(no_query)?;
+    let mut members = Members(decode(body, 1, memory, json_text::members)?);
     members.check(&MEMBERS, "a query")?;
     let mut query = Query::default();
     if let Some(value) = members.value("timeout_ms", memory)?
@@ -368,12 +355,13 @@ fn json(body: &[u8], memory: &mut BodyMemory) -> Result<Query> {
         let message = "\"statements\" cannot be combined with \"sql\" or \"params\"";
         return Err(invalid(message.to_owned()));
     }
-    let statements: Vec<Members<'_>> = decode(statements, 2, memory)?;
+    let statements = decode(statements, 2, memory, json_text::elements)?;
     if statements.is_empty() {
         return Err(invalid("\"statements\" is empty".to_owned()));
     }
     query.is_list = true;
-    for mut statement in statements {
+    for statement in statements {
+        let mut statement = Members(json_text::members(statement).map_err(no_query)?);
         statement.check(&STATEMENT_MEMBERS, "a statement")?;
         query.statements.push(statement.statement(memory)?);
     }
@@ -432,7 +420,7 @@ mod tests {
         // Within a value the last one counts, as in PostgreSQL's jsonb.
         let body = r#"{"sql": "SELECT $1::jsonb", "params": [{"a": 1, "a": 2}]}"#;
         let query = read("application/json", body).expect("reads");
-        let value = parameter(query.statements[0].params[0].get(), &DataType::Jsonb);
+        let value = parameter(query.statements[0].params[0].as_ref(), &DataType::Jsonb);
         assert_eq!(value.expect("fits"), Value::Jsonb(r#"{"a": 2}"#.into()));
     }
 

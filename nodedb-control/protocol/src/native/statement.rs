@@ -81,7 +81,7 @@ pub(super) fn fit(values: Vec<Value>, types: &[DataType]) -> Result<Arc<[Value]>
 fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
     match value {
         Value::Text(ref text) if let Some(json) = as_json(text, data_type) => {
-            nodedb_services::json_value::parameter(json.get(), data_type)
+            nodedb_services::json_value::parameter(json, data_type)
         }
         // Literals of SQL are read by the type they meet; so are texts here.
         Value::Text(text) if !matches!(data_type, DataType::Text(_) | DataType::Char(_)) => {
@@ -125,14 +125,14 @@ const JSON_BYTES_MAX: usize = 4 << 20;
 
 /// A JSON array for an array, or a JSON object for a row. No literal of those types is such a text. So a client can send
 /// a list without knowing whether it becomes an array, a vector or a document.
-fn as_json<'a>(text: &'a str, data_type: &DataType) -> Option<&'a serde_json::value::RawValue> {
+fn as_json<'a>(text: &'a str, data_type: &DataType) -> Option<&'a str> {
     let first = match data_type {
         DataType::Array(_) => '[',
         DataType::Record(_) => '{',
         _ => return None,
     };
     let is_json = text.starts_with(first) && text.len() <= JSON_BYTES_MAX;
-    is_json.then(|| serde_json::from_str(text).ok())?
+    is_json.then(|| nodedb_services::json_text::validated(text).ok())?
 }
 
 /// Translates a native request on one collection into a statement. Returns `None` for other kinds of request.

@@ -25,7 +25,6 @@ use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::shutdown::{FAREWELL, Stage, stopping, terminated};
 use nodedb_types::{Failure, Result, SqlState, untrusted_json};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use serde_json::value::RawValue;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
@@ -194,19 +193,18 @@ impl Command {
                 "Send {\"subscribe\": name, \"sql\": \"…\", \"params\": […]} or {\"unsubscribe\": name}.",
             )
         };
-        let mut members: HashMap<String, &RawValue> =
-            serde_json::from_str(text).map_err(|_| wrong())?;
-        let name_of = |name: &RawValue| {
-            let name = untrusted_json::parse(name.get()).map_err(|_| wrong())?;
+        let members = nodedb_services::json_text::members(text).map_err(|_| wrong())?;
+        let mut members: HashMap<String, &str> = members.into_iter().collect();
+        let name_of = |name: &str| {
+            let name = untrusted_json::parse(name).map_err(|_| wrong())?;
             let name = (name.is_string() || name.is_number()).then(|| name.to_string());
             name.filter(|name| name.len() <= NAME_BYTES_MAX)
                 .ok_or_else(wrong)
         };
         match (members.remove("subscribe"), members.remove("unsubscribe")) {
             (Some(name), None) => {
-                let sql = serde_json::from_str(members.remove("sql").map_or("null", RawValue::get));
-                let params =
-                    serde_json::from_str(members.remove("params").map_or("[]", RawValue::get));
+                let sql = serde_json::from_str(members.remove("sql").unwrap_or("null"));
+                let params = crate::http::request::params(members.remove("params").unwrap_or("[]"));
                 let statement = match (sql, params) {
                     (Ok(sql), Ok(params)) if members.is_empty() => Ok(Text { sql, params }),
                     _ => Err(wrong()),

@@ -6,7 +6,6 @@ use nodedb_services::json_value::check_exact;
 use nodedb_sql::statement::Class;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use crate::http::body::{columns_json, put_row};
@@ -26,6 +25,12 @@ pub(super) fn invalid(message: String) -> Failure {
 
 pub(super) fn read<'a, T: Deserialize<'a>>(arguments: &'a str) -> Result<T> {
     serde_json::from_str(arguments).map_err(|error| invalid(format!("invalid arguments: {error}")))
+}
+
+/// The JSON of each cell in the JSON of a row.
+fn cells_of(row: &str) -> Result<Vec<&str>> {
+    nodedb_services::json_text::elements(row)
+        .map_err(|error| Failure::internal(format!("a row is no JSON array: {error}")))
 }
 
 /// Runs a statement, and returns its first rows. `finishes`: it runs to its end in any case.
@@ -64,8 +69,8 @@ pub(super) async fn first(
             let mut text = String::new();
             put_row(&execution, &batch, row, false, &mut text).await?;
             let cells = if columns.iter().any(|own| own.data_type.is_dense_vector()) {
-                let cells = read::<Vec<&RawValue>>(&text)?.into_iter().zip(&*columns);
-                let cells = cells.map(|(json, column)| shortened(json.get(), column.data_type));
+                let cells = cells_of(&text)?.into_iter().zip(&*columns);
+                let cells = cells.map(|(json, column)| shortened(json, column.data_type));
                 format!("[{}]", Vec::from_iter(cells).join(","))
             } else {
                 text
@@ -75,8 +80,7 @@ pub(super) async fn first(
             if is_cut {
                 break;
             }
-            let cells: Vec<&RawValue> = read(&cells)?;
-            rows.push(cells.iter().map(|json| cell(json.get())).collect());
+            rows.push(cells_of(&cells)?.into_iter().map(cell).collect());
         }
     }
     let command = execution.tag.text(rows.len() as u64);
@@ -114,7 +118,8 @@ pub(super) async fn objects(
     sql: &str,
     params: Vec<Json>,
 ) -> Result<(Vec<Json>, bool)> {
-    let (sql, params) = (sql.to_owned(), read(&Json::Array(params).to_string())?);
+    let params = params.iter().map(|param| param.to_string().into());
+    let (sql, params) = (sql.to_owned(), params.collect());
     let found = of_text(session, &Text { sql, params }, ROWS_MAX, false).await?;
     let list = |json: &Json| json.as_array().cloned().unwrap_or_default();
     let columns = list(&found["columns"]);

@@ -13,7 +13,7 @@ use serde_json::{Value as Json, json};
 use super::rows::{self, ROWS_MAX, invalid, read};
 use super::{describe, search};
 use crate::http::body::failure_json;
-use crate::http::request::{Params, Text};
+use crate::http::request::Text;
 
 const ROWS_DEFAULT: usize = 100;
 /// Each text of an error is cut here, because it can quote a value.
@@ -35,7 +35,7 @@ pub(crate) enum Tool {
 #[serde(deny_unknown_fields)]
 struct OfStatement {
     sql: String,
-    params: Option<Params>,
+    params: Option<Vec<Box<serde_json::value::RawValue>>>,
     max_rows: Option<usize>,
     timeout_ms: Option<u64>,
 }
@@ -173,7 +173,7 @@ impl Tool {
                     )));
                 }
                 limit_time(session, timeout_ms);
-                let params = params.unwrap_or_default();
+                let params = params.into_iter().flatten().map(Box::from).collect();
                 rows::of_text(
                     session,
                     &Text { sql, params },
