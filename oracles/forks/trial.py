@@ -50,6 +50,15 @@ def column(connection, name):
     return dict(connection.execute(f"SELECT name, {name} FROM ndb_forks").fetchall())
 
 
+def has_ended(pid):
+    """A dying process loses its arguments before it closes its files. It has ended when only a zombie is left."""
+    try:
+        status = pathlib.Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return True
+    return "State:\tZ" in status and "Threads:\t1\n" in status
+
+
 class ForkTrial(Trial):
     """A trial with one source, whose forks are in `fork_dir`."""
 
@@ -85,8 +94,9 @@ class ForkTrial(Trial):
 
     def end_source(self, is_killed=True):
         """Ends the source. Its children must end with it."""
+        children = self.processes()
         self.source.kill() if is_killed else self.source.stop()
-        wait("the end of the children", lambda: not self.processes())
+        wait("the end of the children", lambda: not self.processes() and all(map(has_ended, children)))
 
     def wait_until_running(self):
         """Waits until every fork runs. Returns their URLs by their names. Nothing else may be left of any fork."""

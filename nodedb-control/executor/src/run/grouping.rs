@@ -157,7 +157,8 @@ impl Prepared {
 
 /// Returns the conversion that a key of this type needs for grouping.
 pub(super) fn key_form(data_type: DataType) -> Form {
-    if is_its_key(data_type) {
+    // The library turns -0 in a vector into 0, and would show that.
+    if is_its_key(data_type) && !matches!(data_type, DataType::Vector(_)) {
         Form::Plain
     } else {
         Form::Key

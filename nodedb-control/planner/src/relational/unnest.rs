@@ -134,6 +134,7 @@ fn has_equal_forms(data_type: DataType) -> bool {
             DataType::Numeric(None)
                 | DataType::Float4
                 | DataType::Float8
+                | DataType::Vector(_)
                 | DataType::Interval
                 | DataType::Jsonb
                 | DataType::Array(_)
