@@ -48,35 +48,3 @@ fn split(inner: &str) -> Vec<&str> {
     parts.extend(Some(inner[start..].trim_ascii()).filter(|last| !last.is_empty()));
     parts
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parts_keep_their_text() {
-        let reserved = r#"{"$serde_json::private::RawValue": "1"}"#;
-        let deep = "[".repeat(1000) + &"]".repeat(1000);
-        let parts = [
-            "1.10",
-            r#""é\\\",]:\\""#,
-            r#"{"a": [1, {}]}"#,
-            reserved,
-            &deep,
-        ];
-        let array = format!(" [ {} ]\n", parts.join(" ,\t"));
-        assert_eq!(elements(&array).unwrap(), parts);
-        let object = parts.map(|part| format!(r#""\u0061" : {part}"#)).join(",");
-        let expected = parts.map(|part| ("a".to_owned(), part));
-        assert_eq!(members(&format!("{{{object}}}")).unwrap(), expected);
-        assert!(elements("[ ]").unwrap().is_empty() && members("{}").unwrap().is_empty());
-    }
-
-    #[test]
-    fn other_texts_are_refused() {
-        for json in ["", "1", "[1,]", "[1] 2", "[[1]", r#"{"a"}"#, r#""[]""#] {
-            assert!(elements(json).is_err() && members(json).is_err(), "{json}");
-        }
-        assert!(elements("{}").is_err() && members("[]").is_err());
-    }
-}

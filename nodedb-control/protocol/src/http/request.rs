@@ -370,6 +370,8 @@ fn json(body: &[u8], memory: &mut BodyMemory) -> Result<Query> {
 
 #[cfg(test)]
 mod tests {
+    use nodedb_services::json_text::{elements, members};
+
     use super::*;
 
     fn read(kind: &str, body: &str) -> std::result::Result<Query, StatusCode> {
@@ -443,5 +445,32 @@ mod tests {
         );
         value("[1]", DataType::Int4).expect_err("no vector");
         value("[1]", DataType::Vector(Some(2))).expect_err("another dimension");
+    }
+
+    #[test]
+    fn the_parts_of_a_body_keep_their_text() {
+        let reserved = r#"{"$serde_json::private::RawValue": "1"}"#;
+        let deep = "[".repeat(1000) + &"]".repeat(1000);
+        let parts = [
+            "1.10",
+            r#""é\\\",]:\\""#,
+            r#"{"a": [1, {}]}"#,
+            reserved,
+            &deep,
+        ];
+        let array = format!(" [ {} ]\n", parts.join(" ,\t"));
+        assert_eq!(elements(&array).unwrap(), parts);
+        let object = parts.map(|part| format!(r#""\u0061" : {part}"#)).join(",");
+        let expected = parts.map(|part| ("a".to_owned(), part));
+        assert_eq!(members(&format!("{{{object}}}")).unwrap(), expected);
+        assert!(elements("[ ]").unwrap().is_empty() && members("{}").unwrap().is_empty());
+    }
+
+    #[test]
+    fn only_arrays_and_objects_have_parts() {
+        for json in ["", "1", "[1,]", "[1] 2", "[[1]", r#"{"a"}"#, r#""[]""#] {
+            assert!(elements(json).is_err() && members(json).is_err(), "{json}");
+        }
+        assert!(elements("{}").is_err() && members("[]").is_err());
     }
 }
