@@ -1,6 +1,7 @@
 // Scenarios for the forms that create objects, for running as another user, and for searching with a model.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
@@ -191,4 +192,27 @@ scenario("a fork is created, renewed, reset and dropped", async (tab) => {
   await click("Drop PR-42");
   await submit(tab);
   await see("There are no forks");
+});
+
+scenario("a peer is created, shows its rows and a conflict, and is disabled and dropped", async (tab) => {
+  const { visit, click, see, field } = tab;
+  const table = `CREATE TABLE "Shared" (id INT PRIMARY KEY, body TEXT) WITH (sync = 'peers'); INSERT INTO "Shared" VALUES`;
+  await node.sql("CREATE DATABASE laptop", `${table} (1, 'earlier')`);
+  execFileSync("psql", [`postgres://nodedb@${node.pg}/laptop`, "-qc", `${table} (1, 'later')`]);
+  await visit("server?tab=Peers");
+  await see("There are no peers");
+  await click("Show the key");
+  await see(/^[0-9a-f]{64}$/);
+  await click("New peer");
+  await field('public."Shared"').check();
+  await submit(tab, { Name: "My laptop", URL: `${node.url}/laptop` });
+  await see(/^synced$/);
+  await see('"earlier"');
+  await checkAccessibility(tab);
+  await click("Disable");
+  await see(/^disabled$/);
+  await click("Drop My laptop");
+  await submit(tab);
+  await see("There are no peers");
+  await node.sql('DROP TABLE "Shared"', "DROP DATABASE laptop WITH (FORCE)");
 });

@@ -128,7 +128,7 @@ export async function start() {
     await once(server, "exit");
     rmSync(data, { recursive: true });
   }
-  return { pg, sql, open, stop };
+  return { pg, url, sql, open, stop };
 }
 
 export type Tab = Awaited<ReturnType<Awaited<ReturnType<typeof start>>["open"]>>;

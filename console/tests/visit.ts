@@ -22,7 +22,7 @@ await page.locator("button[type=submit]").click();
 await page.locator("input[type=password]").waitFor({ state: "detached" });
 const tabs = [
   "data?view=Chart&",
-  ...["Backups", "Forks"].map((tab) => `server?tab=${tab}&`),
+  ...["Backups", "Forks", "Peers"].map((tab) => `server?tab=${tab}&`),
   ...["Diagram", "Models", "Other objects"].map((tab) => `schema?tab=${tab}&`),
   ...["Tokens", "Policies", "End users"].map((tab) => `access?tab=${tab}&`),
   ...["Streams", "Topics", "Consumers", "Schedules"].map((tab) => `events?tab=${tab}&`),

@@ -1,4 +1,4 @@
-// The Server page: load, sizes, statements, jobs and nodes, and the tabs of backups and forks.
+// The Server page: load, sizes, statements, jobs and nodes, and the tabs of backups, forks and peers.
 
 import { useMutation } from "@tanstack/react-query";
 import { refresh } from "../../api/cache";
@@ -13,6 +13,7 @@ import { Empty, ErrorNote, Note } from "../../ui/states";
 import { BackupsTab } from "./BackupsTab";
 import { ForksTab } from "./ForksTab";
 import { Load } from "./Load";
+import { PeersTab } from "./PeersTab";
 import { Space, Tablespaces } from "./Space";
 import "./server.css";
 
@@ -24,7 +25,7 @@ const isIdle = (state: string) => state.startsWith("idle");
 
 export default function ServerPage() {
   return (
-    <TabbedPage title="Server" tabs={{ Overview, Backups: BackupsTab, Forks: ForksTab }}>
+    <TabbedPage title="Server" tabs={{ Overview, Backups: BackupsTab, Forks: ForksTab, Peers: PeersTab }}>
       <span className="muted push">NodeDB {useSession().version}</span>
     </TabbedPage>
   );
