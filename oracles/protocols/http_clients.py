@@ -41,6 +41,7 @@ WAIT_S = 60
 SCHEMATHESIS = """
 import schemathesis, schemathesis.cli
 schemathesis.serializer.alias("application/sql", "text/plain")
+schemathesis.serializer.alias("application/x-protobuf", "application/octet-stream")
 schemathesis.cli.schemathesis()
 """
 

@@ -1,6 +1,7 @@
 //! `/metrics` in Prometheus' text format, from one table.
 
 mod health;
+mod samples;
 mod subscriptions;
 
 use std::fmt::Write;
@@ -11,7 +12,7 @@ use nodedb_bridge::report::CoreReport;
 use nodedb_transaction::node::cluster::Cluster;
 use nodedb_transaction::node::consumers::Progress;
 use nodedb_transaction::node::live::Live;
-use nodedb_transaction::node::{Counters, Worker, monitor};
+use nodedb_transaction::node::{Counters, Node, Worker, monitor};
 use nodedb_types::Result;
 use nodedb_types::wall_time::WallTimes;
 
@@ -22,6 +23,33 @@ const TURN_BOUNDS: [&str; 5] = ["0.0001", "0.00025", "0.0005", "0.001", "0.002"]
 pub async fn text(worker: &Worker) -> Result<String> {
     let mut out = String::new();
     let node = &worker.node;
+    totals(&mut out, node);
+    seek_plans(&mut out, &node.counters);
+    tablespaces(&mut out, worker);
+    live_queries(&mut out, &node.live);
+    head(
+        &mut out,
+        "ndb_poll_seconds",
+        "histogram",
+        "Wall time of one poll of a worker's task.",
+    );
+    histogram(&mut out, "ndb_poll_seconds", "", &node.polls.counts());
+    let reports = monitor::collect_cores(worker).await?;
+    cores(&mut out, &reports);
+    damaged_tables(&mut out, &reports);
+    health::write(&mut out, node, &reports);
+    consumers(&mut out, worker);
+    backups(&mut out, worker);
+    file_sets(&mut out, worker);
+    samples::write(&mut out, node);
+    if let Some(cluster) = node.cluster() {
+        nodes(&mut out, cluster);
+    }
+    Ok(out)
+}
+
+/// The figures of the whole node that have no labels.
+fn totals(out: &mut String, node: &Node) {
     let c = &node.counters;
     let executor = node.executor.as_ref();
     let files = executor.and_then(|executor| executor.temporary_files());
@@ -94,30 +122,9 @@ pub async fn text(worker: &Worker) -> Result<String> {
         ),
     ];
     for (name, kind, help, value) in plain {
-        head(&mut out, name, kind, help);
-        line(&mut out, &format!("{name} {value}"));
+        head(out, name, kind, help);
+        line(out, &format!("{name} {value}"));
     }
-    seek_plans(&mut out, c);
-    tablespaces(&mut out, worker);
-    live_queries(&mut out, &node.live);
-    head(
-        &mut out,
-        "ndb_poll_seconds",
-        "histogram",
-        "Wall time of one poll of a worker's task.",
-    );
-    histogram(&mut out, "ndb_poll_seconds", "", &node.polls.counts());
-    let reports = monitor::collect_cores(worker).await?;
-    cores(&mut out, &reports);
-    damaged_tables(&mut out, &reports);
-    health::write(&mut out, node, &reports);
-    consumers(&mut out, worker);
-    backups(&mut out, worker);
-    file_sets(&mut out, worker);
-    if let Some(cluster) = node.cluster() {
-        nodes(&mut out, cluster);
-    }
-    Ok(out)
 }
 
 fn seek_plans(out: &mut String, counters: &Counters) {

@@ -29,6 +29,7 @@ pub(crate) mod mcp;
 mod metrics;
 mod origins;
 mod paced;
+mod prometheus;
 mod received;
 mod replies;
 mod request;

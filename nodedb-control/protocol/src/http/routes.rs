@@ -73,6 +73,8 @@ fn all() -> Vec<Route> {
         route(POST, "/write", influx::write),
         route(POST, "/api/v2/write", influx::write),
         route(GET, "/ping", influx::ping),
+        route(POST, "/prometheus/write", super::prometheus::write),
+        route(POST, "/prometheus/read", super::prometheus::read),
         route(GET, "/iceberg/v1/config", iceberg::config),
         route(GET, "/iceberg/v1/namespaces", iceberg::namespaces),
         route(GET, iceberg::NAMESPACE, iceberg::namespace),

@@ -1,6 +1,7 @@
 //! What the listeners of one node share.
 
 use std::any::Any;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use nodedb_bridge::budget::descriptors::Eviction;
@@ -34,6 +35,21 @@ pub struct Shared {
     pub peers: OnceLock<Box<dyn Peers>>,
     /// The channel that passes connections relayed by followers to the HTTP listener.
     pub(crate) relayed_http: OnceLock<mpsc::Sender<(Stream, Eviction)>>,
+    pub(crate) samples: SampleCounts,
+}
+
+/// The samples of Prometheus's remote writes and reads since the start, for the node's metrics.
+#[derive(Default)]
+pub(crate) struct SampleCounts {
+    pub written: AtomicU64,
+    pub read: AtomicU64,
+    pub duplicates: AtomicU64,
+    pub histograms: AtomicU64,
+    pub exemplars: AtomicU64,
+    pub invalid_labels: AtomicU64,
+    pub invalid_timestamps: AtomicU64,
+    /// Requests, not samples.
+    pub refused_writes: AtomicU64,
 }
 
 impl Shared {
@@ -60,6 +76,7 @@ impl Listening for Node {
                 proxies: OnceLock::new(),
                 peers: OnceLock::new(),
                 relayed_http: OnceLock::new(),
+                samples: SampleCounts::default(),
             })
         });
         shared.downcast_ref().expect("only this function sets it")
