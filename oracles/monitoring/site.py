@@ -80,17 +80,21 @@ def hastened(rules):
 
 
 class Prometheus(Process):
-    """Runs the packaged configuration. `targets` has the ports for each value of the label `cluster`."""
+    """Runs the packaged configuration. `targets` has the ports for each value of the label `cluster`.
+
+    `sections` are added to the configuration.
+    """
 
     name = "Prometheus"
 
-    def __init__(self, folder, targets):
+    def __init__(self, folder, targets, **sections):
         super().__init__(folder / "prometheus")
         (folder / "alerts.yml").write_text(hastened((PACKAGED / "alerts.yml").read_text()))
         (folder / "nodedb.password").write_text(PASSWORD)
         text = (PACKAGED / "prometheus.yml").read_text()
         text = text.replace("scrape_interval: 15s", "scrape_interval: 1s").replace("15s", "250ms")
         text = re.sub("/etc/prometheus|/usr/share/nodedb/monitoring", str(folder), text)
+        text = "".join(f"{name}: {json.dumps(section)}\n" for name, section in sections.items()) + text
         groups = [
             {"targets": [f"127.0.0.1:{port}" for port in ports], "labels": {"cluster": name}}
             for name, ports in targets.items()

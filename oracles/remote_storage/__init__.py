@@ -1,0 +1,1 @@
+"""Prometheus writes its samples to NodeDB and reads them from there."""
