@@ -180,6 +180,23 @@ static void threads(void) {
     expect(result, "16");
 }
 
+static void in_memory_as_end_user(const char *const *options) {
+    ndb_connection *owner, *ada, *other;
+    ndb_result *result;
+    const char *rows;
+    OK(ndb_connect(":memory:", options, &owner, &error));
+    OK(ndb_query(owner, "CREATE ROLE app", NULL, 0, NULL, &error));
+    FAILS(ndb_connect_as(owner, "{\"role\": \"nodedb\"}", &ada, &error), "28000");
+    OK(ndb_connect_as(owner, "{\"role\": \"app\", \"sub\": \"ada\"}", &ada, &error));
+    OK(ndb_close(owner, &error));
+    FAILS(ndb_connect_as(ada, "{\"role\": \"app\", \"sub\": \"bob\"}", &other, &error), "42501");
+    OK(ndb_query(ada, "SELECT auth.uid(), 1, NULL", NULL, 0, &result, &error));
+    OK(ndb_result_json(result, NDB_VALUES_AS_TEXT, &rows, &error));
+    CHECK(is(rows, "[[\"ada\",\"1\",null]]"));
+    ndb_result_free(result);
+    OK(ndb_close(ada, &error));
+}
+
 int main(int count, char **arguments) {
     const char *options[] = {"io=threads", "cores=1", NULL};
     const int signals[] = {SIGINT, SIGTERM, SIGHUP, SIGPIPE, SIGSEGV, SIGBUS};
@@ -198,6 +215,7 @@ int main(int count, char **arguments) {
     OK(ndb_close(db, &error));
     FAILS(ndb_result_wait(live, NDB_UNTIL_END, -1, &error), "08003");
     ndb_result_free(live);
+    in_memory_as_end_user(options);
 
     for (int i = 0; i < 6; i++) {
         sigaction(signals[i], NULL, &after);

@@ -373,11 +373,18 @@ except nodedb.InternalError as error:
         with python(program, folder() / "data") as process:
             self.assertEqual(process.stdout.read(), "XX000\n")
 
+    def test_in_memory(self):
+        with nodedb.connect(":memory:", autocommit=True) as db, nodedb.connect(":memory:", cores=1) as other:
+            db.execute("CREATE TABLE t (id INT PRIMARY KEY)").execute("INSERT INTO t VALUES (1)")
+            with db.live("LIVE SELECT id FROM t") as live:
+                self.assertEqual(next(live).rows, [(1,)])
+            self.assertEqual(other.execute("SELECT to_regclass('t')").fetchone(), (None,))
+
     def test_options_and_limits(self):
         data = folder() / "data"
         self.assertRaisesRegex(nodedb.DataError, "unknown option", nodedb.connect, data, pg_port=1)
         self.assertRaises(nodedb.ProgrammingError, nodedb.connect, "host=127.0.0.1 password=x")
-        self.assertRaises(nodedb.NotSupportedError, nodedb.connect, ":memory:")
+        self.assertRaises(nodedb.NotSupportedError, nodedb.connect, "")
         with nodedb.connect(data, autocommit=True, memory="256MB", cores=1) as db:
             self.assertRaises(nodedb.OperationalError, nodedb.connect, data, cores=2)
             db.execute("CREATE DATABASE other")

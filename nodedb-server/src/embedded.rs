@@ -2,6 +2,8 @@
 //!
 //! A connection is a pipe in memory that carries the native protocol. The node starts no log and handles no signal.
 
+mod memory;
+
 use std::fs::File;
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use nodedb_protocol::shared::Listening;
 use nodedb_types::{Failure, Result};
 use tokio::io::DuplexStream;
 
+use self::memory::MemoryFolder;
 use crate::config::Config;
 use crate::data_dir::{DataDir, random_word};
 use crate::forks::NodeForks;
@@ -46,6 +49,8 @@ pub struct EmbeddedNode {
     forks: Arc<NodeForks>,
     lock: File,
     pass: String,
+    /// The folder of an in-memory node. It is the last field, so that it is removed after its files are closed.
+    memory: Option<MemoryFolder>,
 }
 
 impl EmbeddedNode {
@@ -87,7 +92,24 @@ impl EmbeddedNode {
             forks,
             lock,
             pass,
+            memory: None,
         })
+    }
+
+    /// Starts a node with a new, empty database that lives in memory and ends with the node. `config.data_dir` is not used.
+    ///
+    /// Its files are in a private folder of `/dev/shm`. If the process dies, the next in-memory node of the same user removes
+    /// them. Fails with 58030 if that folder cannot be made.
+    pub fn in_memory(config: &Config) -> Result<EmbeddedNode> {
+        let folder = MemoryFolder::create()?;
+        let mut node = EmbeddedNode::open(&Config {
+            data_dir: folder.data_dir(),
+            // It would take up to 512 MiB of memory.
+            disk_reserve: Some(0),
+            ..config.clone()
+        })?;
+        node.memory = Some(folder);
+        Ok(node)
     }
 
     /// Returns the secret that logs a client in to this embedded node as the superuser. It works whatever the superuser's
@@ -98,18 +120,39 @@ impl EmbeddedNode {
 
     /// Returns a function that opens a connection to this node. Once the node has stopped, that function fails with 57P01.
     pub fn dialer(&self) -> impl Fn() -> Result<DuplexStream> + Send + Sync + use<> {
+        self.dialer_for(None)
+    }
+
+    /// Like [`EmbeddedNode::dialer`], for code that is not trusted. A client logs in with [`EmbeddedNode::pass`], and gets the
+    /// restricted session of an end user, which it cannot leave.
+    ///
+    /// `claims` is a JSON object with at least `role`, such as `{"role": "app_user", "sub": "ada"}`. The first request fails with
+    /// 22023 if there is no such role, and with 28000 if it is a superuser.
+    pub fn dialer_as(
+        &self,
+        claims: &str,
+    ) -> impl Fn() -> Result<DuplexStream> + Send + Sync + use<> {
+        self.dialer_for(Some(claims.into()))
+    }
+
+    fn dialer_for(
+        &self,
+        claims: Option<Arc<str>>,
+    ) -> impl Fn() -> Result<DuplexStream> + Send + Sync + use<> {
         let pool: Pool = self.planes.pool.clone();
         move || {
             let (client, server) = tokio::io::duplex(PIPE_BYTES);
+            let claims = claims.clone();
             pool.submit_as(
                 Purpose::Login,
-                Box::new(|worker| Box::pin(native::serve(server.into(), worker))),
+                Box::new(|worker| Box::pin(native::serve_as(server.into(), worker, claims))),
             )?;
             Ok(client)
         }
     }
 
-    /// Shuts the node down: ends its sessions, closes its files and unlocks its data directory.
+    /// Shuts the node down: ends its sessions, closes its files and unlocks its data directory. The data of an in-memory
+    /// node is discarded.
     pub fn stop(self) -> Result<()> {
         self.forks.stop();
         let stopped = self.planes.stop();

@@ -35,6 +35,8 @@ typedef struct ndb_result ndb_result;
 
 /* A flag of ndb_result_json: writes bigint values as JSON strings, also inside arrays. */
 #define NDB_BIGINT_AS_STRING 1
+/* A flag of ndb_result_json: writes every value but NULL as a JSON string with PostgreSQL's text form. */
+#define NDB_VALUES_AS_TEXT 2
 
 /* The kind of an ndb_value that is SQL's NULL. */
 #define NDB_NULL 0
@@ -155,7 +157,10 @@ ndb_value ndb_vector(const float *elements, size_t length);
  * opens no port, and all of the process's connections to that directory share it. The call fails with 55006 while another
  * process has the directory open.
  *
- * `options` is NULL or a NULL-terminated array of "name=value" strings. Options apply only to a data directory. The names
+ * The location ":memory:" starts a node with a new, empty database in memory. ndb_connect_again opens further sessions with
+ * it, and closing the last one discards it.
+ *
+ * `options` is NULL or a NULL-terminated array of "name=value" strings. Options do not apply to a URL. The names
  * are database, shards, cores, io, memory, temp_file_limit, checkpoint_log, backup_log, outbound_allow and
  * consumer_runners. One of passphrase, passphrase_file, key_file and key_command opens an encrypted directory, or encrypts a
  * new one. backup_key_file has the key for its backups. */
@@ -164,6 +169,14 @@ int ndb_connect(const char *location, const char *const *options, ndb_connection
 /* Opens another session with the same user and database as `first`. It also inherits the schema that was declared with
  * ndb_expect_schema. */
 int ndb_connect_again(ndb_connection *first, ndb_connection **connection, ndb_error **error);
+
+/* Opens the restricted session of an end user on the embedded node of `first`, for code that is not trusted. `claims` is a JSON
+ * object with at least a role, such as {"role": "app_user", "sub": "ada"}. Its live queries and the connections that
+ * ndb_connect_again makes of it are restricted too. A row of their results can have 8 MiB.
+ *
+ * Fails with 22023 if the role does not exist, with 28000 if it is a superuser, with 42501 if `first` is restricted, and with
+ * 0A000 if `first` is connected to a server. */
+int ndb_connect_as(ndb_connection *first, const char *claims, ndb_connection **connection, ndb_error **error);
 
 /* Ends the session and rolls back its transaction. Unfinished results fail with 08003, and must still be freed. Closing
  * the last connection to a data directory stops the node. `connection` may be NULL or already closed. */

@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use arrow::array::RecordBatch;
+use arrow::array::{Array, ArrayRef, RecordBatch};
 use nodedb_client::{Notice, Rows};
 use nodedb_types::wire::Done;
 use nodedb_types::{DataType, Failure, Result, SqlState};
@@ -19,6 +19,9 @@ use crate::{closed, lock};
 
 /// Batches that wait for their reader.
 const BATCHES_MAX: usize = 2;
+/// The largest batch of a restricted session, bytes. A batch of several rows has about half of that at most. The server's budgets
+/// do not count what the library holds.
+const RESTRICTED_BATCH_BYTES_MAX: usize = 8 << 20;
 /// The pause after which a cancel is sent again.
 const CANCEL_PAUSE: Duration = Duration::from_millis(100);
 
@@ -40,6 +43,8 @@ pub struct Answer {
     taken: Notify,
     cancelled: Notify,
     notifier: Arc<Notifier>,
+    /// Whether the request comes from code that is not trusted, so that the size of a row is limited.
+    pub is_restricted: bool,
 }
 
 #[derive(Default)]
@@ -75,13 +80,14 @@ impl Drop for Unfinished {
 }
 
 impl Answer {
-    pub fn new(notifier: Arc<Notifier>) -> Answer {
+    pub fn new(notifier: Arc<Notifier>, is_restricted: bool) -> Answer {
         Answer {
             state: Mutex::default(),
             arrived: Condvar::new(),
             taken: Notify::new(),
             cancelled: Notify::new(),
             notifier,
+            is_restricted,
         }
     }
 
@@ -150,6 +156,9 @@ impl Answer {
         let columns = rows.columns().await?;
         self.state().columns = columns;
         while let Some(batch) = rows.next_batch().await? {
+            if self.is_restricted && batch_bytes(&batch) > RESTRICTED_BATCH_BYTES_MAX {
+                return Err(row_too_large());
+            }
             self.put(batch);
             while self.is_full() {
                 self.taken.notified().await;
@@ -222,6 +231,22 @@ impl Answer {
         }
         Ok(Some(state))
     }
+}
+
+/// The columns of a received batch share one buffer, so only the part that each uses is counted.
+fn batch_bytes(batch: &RecordBatch) -> usize {
+    let bytes = |column: &ArrayRef| {
+        let used = column.to_data().get_slice_memory_size();
+        used.unwrap_or_else(|_| column.get_buffer_memory_size())
+    };
+    batch.columns().iter().map(bytes).sum()
+}
+
+pub fn row_too_large() -> Failure {
+    let message = "a row of the result is too large for a restricted session";
+    Failure::new(SqlState::ProgramLimitExceeded, message)
+        .with_detail("What the statement has written may have been committed.")
+        .with_hint("Read a large value in parts, with substring.")
 }
 
 /// A socket to which a byte is written whenever a request makes progress, so that an event loop can wait on it.

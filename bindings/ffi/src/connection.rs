@@ -25,13 +25,36 @@ use crate::{cannot, closed, invalid, lock, panicked};
 /// The longest time for connecting and logging in.
 const CONNECT_MAX: Duration = Duration::from_secs(30);
 
+/// The location of a new database in memory.
+const MEMORY: &str = ":memory:";
+
 pub struct Connection {
     client: Client,
+    login: Login,
     /// Held by the task whose request is on the wire.
     turn: Arc<tokio::sync::Mutex<()>>,
     notifier: Arc<Notifier>,
     /// `None` once it is closed.
     open: Mutex<Option<Running>>,
+}
+
+/// What all sessions that descend from one connection have in common.
+#[derive(Clone, Default)]
+struct Login {
+    /// The database of an embedded node. It is empty for the default one.
+    database: String,
+    /// Whether the session is that of an end user, from [`Connection::open_as`].
+    is_restricted: bool,
+}
+
+impl Login {
+    fn connect(&self, lease: &Lease, claims: Option<&str>) -> Result<Client> {
+        let (pass, dialer) = lease.entrance(claims)?;
+        let database: String = self.database.bytes().map(|b| format!("%{b:02x}")).collect();
+        let url = format!("ndb://embedded/{database}?pass={pass}");
+        let connecting = Client::connect_in_process(&url, &dialer);
+        lease.runtime.block_on(in_time(connecting))
+    }
 }
 
 struct Running {
@@ -66,7 +89,8 @@ async fn in_time(connecting: impl Future<Output = Result<Client>>) -> Result<Cli
 }
 
 impl Connection {
-    /// Opens a connection. `location` is a URL or the path of a data directory. Each option has the form `name=value`.
+    /// Opens a connection. `location` is a URL, the path of a data directory, or `:memory:`. Each option has the form
+    /// `name=value`.
     pub fn open(location: &str, options: &[&str]) -> Result<Connection> {
         // A debug build has this fault on purpose, for the test that no panic reaches the caller.
         debug_assert!(
@@ -78,12 +102,12 @@ impl Connection {
             let (name, value) = pair.ok_or_else(|| invalid("an option must be name=value"))?;
             settings.insert(name.to_owned(), value.to_owned());
         }
-        if location.is_empty() || location == ":memory:" {
-            return Err(Failure::unsupported("a database without a data directory")
-                .with_hint("Specify the path of a temporary directory."));
+        if location.is_empty() {
+            return Err(Failure::unsupported("an empty location")
+                .with_hint("Specify a data directory, a URL, or :memory:."));
         }
         on_own_thread(|| {
-            let mut lease = Lease::new()?;
+            let (mut lease, mut login) = (Lease::new()?, Login::default());
             let client = if location.contains("://") {
                 if let Some(name) = settings.keys().next() {
                     return Err(invalid(format!(
@@ -93,31 +117,53 @@ impl Connection {
                 let connecting = Client::connect_exclusive(location);
                 lease.runtime.block_on(in_time(connecting))?
             } else {
-                let database = settings.remove("database").unwrap_or_default();
-                let database: String = database.bytes().map(|b| format!("%{b:02x}")).collect();
-                let (pass, dialer) = lease.embed(Path::new(location), &settings)?;
-                let url = format!("ndb://embedded/{database}?pass={pass}");
-                let connecting = Client::connect_in_process(&url, &dialer);
-                lease.runtime.block_on(in_time(connecting))?
+                login.database = settings.remove("database").unwrap_or_default();
+                match location {
+                    MEMORY => lease.embed_in_memory(&settings)?,
+                    path => lease.embed(Path::new(path), &settings)?,
+                }
+                login.connect(&lease, None)?
             };
-            Ok(Connection::new(client, lease))
+            Ok(Connection::new(client, login, lease))
         })
     }
 
     /// Opens another session with the same user and database as this one, and the same declared schema expectations.
     pub fn open_again(&self) -> Result<Connection> {
         on_own_thread(|| {
-            let lease = lock(&self.open).as_ref().map(|open| open.lease.duplicate());
-            let lease = lease.ok_or_else(closed)??;
+            let lease = self.lease()?;
             let connecting = self.client.connect_again(None);
             let client = lease.runtime.block_on(in_time(connecting))?;
-            Ok(Connection::new(client, lease))
+            Ok(Connection::new(client, self.login.clone(), lease))
         })
     }
 
-    fn new(client: Client, lease: Lease) -> Connection {
+    /// Opens the restricted session of an end user on this connection's embedded node. `claims` is a JSON object with `role`.
+    pub fn open_as(&self, claims: &str) -> Result<Connection> {
+        if self.login.is_restricted {
+            let message = "a restricted session cannot run as another end user";
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+        let login = Login {
+            is_restricted: true,
+            ..self.login.clone()
+        };
+        on_own_thread(|| {
+            let lease = self.lease()?;
+            let client = login.connect(&lease, Some(claims))?;
+            Ok(Connection::new(client, login, lease))
+        })
+    }
+
+    fn lease(&self) -> Result<Lease> {
+        let open = lock(&self.open);
+        open.as_ref().ok_or_else(closed)?.lease.duplicate()
+    }
+
+    fn new(client: Client, login: Login, lease: Lease) -> Connection {
         Connection {
             client,
+            login,
             turn: Arc::default(),
             notifier: Arc::default(),
             open: Mutex::new(Some(Running {
@@ -173,7 +219,7 @@ impl Connection {
     where
         F: Future<Output = Result<Done>> + Send + 'static,
     {
-        let answer = Arc::new(Answer::new(self.notifier.clone()));
+        let answer = Arc::new(Answer::new(self.notifier.clone(), self.login.is_restricted));
         let unfinished = Unfinished(answer.clone());
         let work = AssertUnwindSafe(work(answer.clone())).catch_unwind();
         while open.tasks.try_join_next().is_some() {}

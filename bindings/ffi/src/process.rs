@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Once};
 
 use nodedb_client::Dialer;
 use nodedb_server::Config;
@@ -19,8 +19,8 @@ use nodedb_server::embedded::{EMBEDDED_SETTINGS, EmbeddedNode};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use self::ffi as signals;
-use crate::{cannot, invalid, lock, panicked};
+use self::ffi as system;
+use crate::{cannot, closed, invalid, lock, panicked};
 
 /// The stack of the library's threads, bytes. That of a caller may be much smaller.
 const STACK_BYTES: usize = 8 << 20;
@@ -31,8 +31,17 @@ const THREADS_MAX: usize = 4;
 static OWNER: AtomicU32 = AtomicU32::new(0);
 /// With the number of its connections.
 static RUNTIME: Mutex<Option<(Runtime, usize)>> = Mutex::new(None);
-/// By canonical path. The lock is held while a node starts or stops.
-static NODES: Mutex<BTreeMap<PathBuf, Running>> = Mutex::new(BTreeMap::new());
+/// The lock is held while a node starts or stops.
+static NODES: Mutex<BTreeMap<Place, Running>> = Mutex::new(BTreeMap::new());
+
+/// Where a node has its data.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    /// The canonical path of a data directory.
+    Directory(PathBuf),
+    /// Each in-memory node has a number of its own.
+    Memory(u64),
+}
 
 struct Running {
     node: EmbeddedNode,
@@ -52,6 +61,21 @@ fn secret(passphrase: String) -> Result<Secret> {
 }
 
 impl Running {
+    fn new(
+        node: EmbeddedNode,
+        directory: Option<File>,
+        settings: &BTreeMap<String, String>,
+    ) -> Result<Running> {
+        let mut settings = settings.clone();
+        Ok(Running {
+            node,
+            directory,
+            passphrase: settings.remove(PASSPHRASE).map(secret).transpose()?,
+            settings,
+            connections: 0,
+        })
+    }
+
     /// Fails with 28P01 for another passphrase than the node's, and with 55006 for any other difference.
     fn check_same(&self, settings: &BTreeMap<String, String>) -> Result<()> {
         for (name, value) in settings {
@@ -104,7 +128,7 @@ pub fn on_own_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
         let started = thread.spawn_scoped(scope, || {
-            signals::block();
+            system::block_signals();
             work()
         });
         let ended = started.map_err(|e| cannot("start a thread", &e))?.join();
@@ -112,11 +136,26 @@ pub fn on_own_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result
     })
 }
 
+/// Stops the in-memory nodes that the program has not closed, so that their memory is freed.
+extern "C" fn stop_memory_nodes() {
+    // A forked child must leave the nodes of its parent alone. A thread that holds the lock may never continue.
+    if OWNER.load(Ordering::Relaxed) == std::process::id()
+        && let Ok(mut nodes) = NODES.try_lock()
+    {
+        let ended: Vec<_> = nodes.extract_if(Place::Memory(0).., |_, _| true).collect();
+        drop(nodes);
+        for (_, open) in ended {
+            // There is nobody to tell of a failure.
+            let _ = on_own_thread(|| open.node.stop());
+        }
+    }
+}
+
 /// A handle that keeps the library's async runtime alive, as well as the embedded node if there is one. Create and drop the
 /// handle inside [`on_own_thread`].
 pub struct Lease {
     pub runtime: Handle,
-    node: Option<PathBuf>,
+    node: Option<Place>,
 }
 
 impl Lease {
@@ -130,7 +169,7 @@ impl Lease {
                     .worker_threads((processors / 2).clamp(1, THREADS_MAX))
                     .thread_name("nodedb-client")
                     .thread_stack_size(STACK_BYTES)
-                    .on_thread_start(signals::block)
+                    .on_thread_start(system::block_signals)
                     .enable_all()
                     .build();
                 none.insert((runtime.map_err(|e| cannot("start a thread", &e))?, 0))
@@ -144,24 +183,22 @@ impl Lease {
         })
     }
 
-    /// Starts an embedded node on a data directory, or shares the node that this process already runs there. Returns the
-    /// login secret, and a dialer for connecting to the node.
-    pub fn embed(
-        &mut self,
-        path: &Path,
-        settings: &BTreeMap<String, String>,
-    ) -> Result<(String, Dialer)> {
+    /// Starts an embedded node on a data directory, or shares the node that this process already runs there.
+    pub fn embed(&mut self, path: &Path, settings: &BTreeMap<String, String>) -> Result<()> {
         let mut config = configured(settings)?;
         let mut nodes = lock(&NODES);
         // The host may change its working directory later.
         config.data_dir = std::path::absolute(path).map_err(|e| cannot("use the path", &e))?;
         let canonical = || config.data_dir.canonicalize();
         let known = canonical().unwrap_or_else(|_| config.data_dir.clone());
-        if nodes.get(&known).is_some_and(|open| !open.is_at(&known)) {
+        if nodes
+            .get(&Place::Directory(known.clone()))
+            .is_some_and(|open| !open.is_at(&known))
+        {
             return Err(replaced());
         }
-        let path = match canonical() {
-            Ok(path) if nodes.contains_key(&path) => path,
+        let place = match canonical().map(Place::Directory) {
+            Ok(place) if nodes.contains_key(&place) => place,
             _ => {
                 let node = EmbeddedNode::open(&config).map_err(|failure| match failure.code() {
                     SqlState::ObjectInUse => failure.with_hint(
@@ -171,52 +208,78 @@ impl Lease {
                 })?;
                 let path = canonical().unwrap_or(known);
                 // Only with the directory there does a path through a link resolve.
-                if nodes.contains_key(&path) {
+                let (directory, place) = (File::open(&path).ok(), Place::Directory(path));
+                if nodes.contains_key(&place) {
                     node.stop()?;
                     return Err(replaced());
                 }
-                let mut settings = settings.clone();
-                let open = Running {
-                    node,
-                    passphrase: settings.remove(PASSPHRASE).map(secret).transpose()?,
-                    directory: File::open(&path).ok(),
-                    settings,
-                    connections: 0,
-                };
-                nodes.insert(path.clone(), open);
-                path
+                nodes.insert(place.clone(), Running::new(node, directory, settings)?);
+                place
             }
         };
-        let open = nodes.get_mut(&path).expect("it was found or inserted");
+        let open = nodes.get_mut(&place).expect("it was found or inserted");
         open.check_same(settings)?;
         open.connections += 1;
-        self.node = Some(path);
-        Ok((open.node.pass().to_owned(), Arc::new(open.node.dialer())))
+        self.node = Some(place);
+        Ok(())
+    }
+
+    /// Starts a new embedded node whose database lives in memory.
+    pub fn embed_in_memory(&mut self, settings: &BTreeMap<String, String>) -> Result<()> {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        static AT_EXIT: Once = Once::new();
+        AT_EXIT.call_once(|| system::at_exit(stop_memory_nodes));
+        let node = EmbeddedNode::in_memory(&configured(settings)?)?;
+        let mut open = Running::new(node, None, settings)?;
+        open.connections = 1;
+        let place = Place::Memory(COUNT.fetch_add(1, Ordering::Relaxed));
+        lock(&NODES).insert(place.clone(), open);
+        self.node = Some(place);
+        Ok(())
+    }
+
+    /// Returns the login secret of the embedded node, and a dialer for connecting to it. With `claims`, its sessions are
+    /// restricted. Fails with 0A000 if the lease has no node.
+    pub fn entrance(&self, claims: Option<&str>) -> Result<(String, Dialer)> {
+        let Some(place) = &self.node else {
+            return Err(Failure::unsupported("running as an end user on a server")
+                .with_hint("Connect with a restricted token or a JSON Web Token."));
+        };
+        let nodes = lock(&NODES);
+        let node = &nodes.get(place).ok_or_else(closed)?.node;
+        let dialer: Dialer = match claims {
+            Some(claims) => Arc::new(node.dialer_as(claims)),
+            None => Arc::new(node.dialer()),
+        };
+        Ok((node.pass().to_owned(), dialer))
     }
 
     /// Creates another lease on the same runtime and the same node.
     pub fn duplicate(&self) -> Result<Lease> {
         let mut lease = Lease::new()?;
-        if let Some(path) = &self.node {
+        if let Some(place) = &self.node {
             let mut nodes = lock(&NODES);
-            nodes.get_mut(path).expect("it is leased").connections += 1;
-            lease.node = Some(path.clone());
+            nodes.get_mut(place).ok_or_else(closed)?.connections += 1;
+            lease.node = Some(place.clone());
         }
         Ok(lease)
     }
 
     /// Releases this lease's hold on the embedded node. The node stops if no other lease holds it.
     pub fn release_node(&mut self) -> Result<()> {
-        let Some(path) = self.node.take() else {
+        let Some(place) = self.node.take() else {
             return Ok(());
         };
         let mut nodes = lock(&NODES);
-        let open = nodes.get_mut(&path).expect("it is leased");
+        // An in-memory node may have been stopped because the process exits.
+        let Some(open) = nodes.get_mut(&place) else {
+            return Ok(());
+        };
         open.connections -= 1;
         if open.connections > 0 {
             return Ok(());
         }
-        nodes.remove(&path).map_or(Ok(()), |open| open.node.stop())
+        nodes.remove(&place).map_or(Ok(()), |open| open.node.stop())
     }
 }
 

@@ -10,8 +10,24 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, Value, text};
 use serde_json::{Value as Json, json};
 
-use crate::answer::{Answer, Columns, Until};
+use crate::answer::{Answer, Columns, Until, row_too_large};
 use crate::lock;
+
+/// A batch of JSON ends with the row that takes it beyond this size, bytes. So one call takes little time and memory.
+const JSON_BATCH_BYTES: usize = 256 << 10;
+/// The largest batch of JSON of a restricted session, bytes. JSON can be many times larger than the value.
+const RESTRICTED_JSON_BYTES_MAX: usize = 17 << 20;
+
+/// How values are written as JSON.
+#[derive(Clone, Copy)]
+pub enum JsonForm {
+    /// As in replies over HTTP.
+    Http,
+    /// As in replies over HTTP, but a bigint is a string.
+    QuotedBigints,
+    /// Each value but NULL is a string with its text form.
+    Texts,
+}
 
 /// Reads the answer to one request as text, JSON or Arrow. Dropping it cancels the request.
 pub struct Reader {
@@ -61,6 +77,20 @@ fn quoted_bigint_json(value: &Value, out: &mut String) {
     }
 }
 
+fn text_json(value: &Value, out: &mut String) {
+    if value.is_null() {
+        return out.push_str("null");
+    }
+    let mut written = String::new();
+    text::format(value, &mut written);
+    value_json(&Value::Text(written), out);
+}
+
+/// The rows of a batch after the first `count`, if it has any.
+fn rest(batch: &RecordBatch, count: usize) -> Option<RecordBatch> {
+    (batch.num_rows() > count).then(|| batch.slice(count, batch.num_rows() - count))
+}
+
 impl Reader {
     pub fn new(answer: Arc<Answer>) -> Reader {
         Reader {
@@ -107,7 +137,7 @@ impl Reader {
         });
         let mut position = lock(&self.position);
         position.cells = cells.collect::<Result<_>>()?;
-        position.rest = (batch.num_rows() > 1).then(|| batch.slice(1, batch.num_rows() - 1));
+        position.rest = rest(&batch, 1);
         Ok(true)
     }
 
@@ -118,28 +148,35 @@ impl Reader {
 
     /// Returns the next batch of rows as a JSON array of arrays, or `None` at the end. The pointer is valid until the next
     /// call.
-    pub fn next_json(&self, quotes_bigints: bool) -> Result<Option<*const c_char>> {
+    pub fn next_json(&self, form: JsonForm) -> Result<Option<*const c_char>> {
         let Some((batch, columns)) = self.batch()? else {
             return Ok(None);
         };
-        let write = if quotes_bigints {
-            quoted_bigint_json
-        } else {
-            value_json
+        let write = match form {
+            JsonForm::Http => value_json,
+            JsonForm::QuotedBigints => quoted_bigint_json,
+            JsonForm::Texts => text_json,
         };
-        let mut out = String::from("[");
-        for row in 0..batch.num_rows() {
+        let (mut out, mut row) = (String::from("["), 0);
+        while row < batch.num_rows() && out.len() < JSON_BATCH_BYTES {
             out.push_str(if row == 0 { "[" } else { ",[" });
             for (at, value) in values(&batch, row, &columns).enumerate() {
                 if at > 0 {
                     out.push(',');
                 }
                 write(&value?, &mut out);
+                if self.answer.is_restricted && out.len() > RESTRICTED_JSON_BYTES_MAX {
+                    // A further call fails again, and does not skip rows.
+                    lock(&self.position).rest = Some(batch.clone());
+                    return Err(row_too_large());
+                }
             }
             out.push(']');
+            row += 1;
         }
         out.push(']');
         let mut position = lock(&self.position);
+        position.rest = rest(&batch, row);
         position.json = c_string(out);
         Ok(Some(position.json.as_ptr()))
     }

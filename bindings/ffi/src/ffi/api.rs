@@ -16,7 +16,7 @@ use super::types::*;
 use crate::answer::Until;
 use crate::connection::Connection;
 use crate::handles::{CONNECTIONS, RESULTS};
-use crate::reader::Reader;
+use crate::reader::{JsonForm, Reader};
 use crate::{invalid, search};
 
 const NULL: ndb_value = ndb_value {
@@ -151,7 +151,10 @@ pub extern "C" fn ndb_vector(elements: *const f32, length: usize) -> ndb_value {
 /// opens no port, and all of the process's connections to that directory share it. The call fails with 55006 while another
 /// process has the directory open.
 ///
-/// `options` is NULL or a NULL-terminated array of "name=value" strings. Options apply only to a data directory. The names
+/// The location ":memory:" starts a node with a new, empty database in memory. ndb_connect_again opens further sessions with
+/// it, and closing the last one discards it.
+///
+/// `options` is NULL or a NULL-terminated array of "name=value" strings. Options do not apply to a URL. The names
 /// are database, shards, cores, io, memory, temp_file_limit, checkpoint_log, backup_log, outbound_allow and
 /// consumer_runners. One of passphrase, passphrase_file, key_file and key_command opens an encrypted directory, or encrypts a
 /// new one. backup_key_file has the key for its backups.
@@ -176,6 +179,22 @@ pub extern "C" fn ndb_connect_again(
     error: ErrorOut,
 ) -> c_int {
     connect(&connection, &error, || first.get()?.open_again())
+}
+
+/// Opens the restricted session of an end user on the embedded node of `first`, for code that is not trusted. `claims` is a JSON
+/// object with at least a role, such as {"role": "app_user", "sub": "ada"}. Its live queries and the connections that
+/// ndb_connect_again makes of it are restricted too. A row of their results can have 8 MiB.
+///
+/// Fails with 22023 if the role does not exist, with 28000 if it is a superuser, with 42501 if `first` is restricted, and with
+/// 0A000 if `first` is connected to a server.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_connect_as(
+    first: ConnectionHandle,
+    claims: Text,
+    connection: Out<ConnectionHandle>,
+    error: ErrorOut,
+) -> c_int {
+    connect(&connection, &error, || first.get()?.open_as(claims.read()?))
 }
 
 /// Ends the session and rolls back its transaction. Unfinished results fail with 08003, and must still be freed. Closing
@@ -454,7 +473,14 @@ pub extern "C" fn ndb_result_json(
     rows.set(null());
     status(&error, || {
         rows.require()?;
-        let json = result.get()?.next_json(flags & NDB_BIGINT_AS_STRING != 0)?;
+        let form = if flags & NDB_VALUES_AS_TEXT != 0 {
+            JsonForm::Texts
+        } else if flags & NDB_BIGINT_AS_STRING != 0 {
+            JsonForm::QuotedBigints
+        } else {
+            JsonForm::Http
+        };
+        let json = result.get()?.next_json(form)?;
         rows.set(json.unwrap_or(null()));
         Ok(json.map_or(NDB_DONE, |_| NDB_OK))
     })

@@ -26,6 +26,8 @@ pub const NDB_UNTIL_END: c_int = 1;
 
 /// A flag of ndb_result_json: writes bigint values as JSON strings, also inside arrays.
 pub const NDB_BIGINT_AS_STRING: c_int = 1;
+/// A flag of ndb_result_json: writes every value but NULL as a JSON string with PostgreSQL's text form.
+pub const NDB_VALUES_AS_TEXT: c_int = 2;
 
 /// The kind of an ndb_value that is SQL's NULL.
 pub const NDB_NULL: c_int = 0;

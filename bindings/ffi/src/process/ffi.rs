@@ -1,10 +1,16 @@
-//! Keeps signals away from the library's threads.
+//! Keeps signals away from the library's threads, and runs a function when the process exits.
 
 use std::mem::MaybeUninit;
 
+/// Makes `exit` call `last`.
+pub fn at_exit(last: extern "C" fn()) {
+    // SAFETY: glibc calls the function at the latest when this library is unloaded.
+    unsafe { libc::atexit(last) };
+}
+
 /// Blocks all signals on this thread, except fault signals such as `SIGSEGV`. The host's signal handlers then run only on
 /// the host's threads, and a write to a closed socket fails instead of ending the process with `SIGPIPE`.
-pub fn block() {
+pub fn block_signals() {
     let mut set = MaybeUninit::<libc::sigset_t>::zeroed();
     // SAFETY: the pointer is to a set, which this initialises.
     unsafe { libc::sigfillset(set.as_mut_ptr()) };

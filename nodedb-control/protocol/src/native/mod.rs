@@ -47,6 +47,7 @@ use tokio::sync::mpsc;
 use crate::admission::Admission;
 use crate::buffers::{Buffers, Counted};
 use crate::listener::handover::hand_over;
+use crate::listener::jwt::run_as;
 use crate::login::{self, Demand};
 use crate::relay;
 use crate::shared::Listening;
@@ -64,7 +65,13 @@ const READ_BYTES: usize = 64 << 10;
 const AT_ONCE_BYTES: usize = 512 << 10;
 
 /// Serves one client of the native protocol until it disconnects or violates the protocol.
-pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
+pub async fn serve(stream: Stream, worker: Rc<Worker>) {
+    serve_as(stream, worker, None).await;
+}
+
+/// Like [`serve`]. With `claims` the client must log in as a superuser, and then gets the restricted session that the HTTP header
+/// `Run-As` gives for these claims.
+pub async fn serve_as(mut stream: Stream, worker: Rc<Worker>, claims: Option<Arc<str>>) {
     let opened = stream.open(worker.node.shared().tls.get(), Protocol::Native);
     // reason: a client that says nothing holds a connection.
     let opened = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened);
@@ -78,7 +85,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     {
         return;
     }
-    converse(stream, worker, None).await;
+    converse(stream, worker, None, claims).await;
 }
 
 /// A client that has logged in on the listener.
@@ -92,12 +99,17 @@ struct LoggedIn {
 fn move_on(pool: Pool, stream: Stream, client: LoggedIn) -> LocalBoxFuture<'static, ()> {
     let purpose = Purpose::of(client.principal.claimant());
     Box::pin(hand_over(pool, purpose, stream, move |stream, worker| {
-        Box::pin(converse(stream, worker, Some(client)))
+        Box::pin(converse(stream, worker, Some(client), None))
     }))
 }
 
 /// Serves a client from its greeting on, or from the end of its login.
-async fn converse(stream: Stream, worker: Rc<Worker>, logged_in: Option<LoggedIn>) {
+async fn converse(
+    stream: Stream,
+    worker: Rc<Worker>,
+    logged_in: Option<LoggedIn>,
+    claims: Option<Arc<str>>,
+) {
     let origin = stream.origin(&worker.node, Protocol::Native);
     let (certified, admission) = (stream.certified(), stream.admission.clone());
     let (read, write) = tokio::io::split(stream);
@@ -117,6 +129,12 @@ async fn converse(stream: Stream, worker: Rc<Worker>, logged_in: Option<LoggedIn
         let principal = match logged_in {
             Some(client) => client.principal,
             None => connection.known(&mut read, &worker).await?,
+        };
+        let principal = match &claims {
+            Some(claims) => {
+                run_as(&worker.node, &principal, claims.as_bytes()).map_err(End::Broken)?
+            }
+            None => principal,
         };
         let admitted = connection
             .admission
