@@ -48,6 +48,9 @@ with nodedb.connect(sys.argv[1], autocommit=True) as db:
 """
 NODE = f"""
 import {{ connect }} from "{NAMES["node"]}";
+import {{ host }} from "{NAMES["node"]}/electron";
+import Database from "{NAMES["node"]}/sqlite";
+if (!host || new Database(process.argv[2]).exec("SELECT 1").close().open) process.exit(1);
 const db = await connect(process.argv[2]);
 for (const statement of {json.dumps(SCHEMA)}) await db.query(statement);
 console.log((await db.query({json.dumps(SEARCH)}, [{json.dumps(QUESTION)}])).rows[0].body);

@@ -118,7 +118,7 @@ def node(options, is_split: bool) -> list[Path]:
     name, machine = NAMES["node"], NODE_MACHINES[platform.machine()]
     system, suffix = {"os": ["linux"], "cpu": [machine], "libc": ["glibc"]}, f"-linux-{machine}"
     manifest = {**json.loads((BINDINGS / "node/package.json").read_text()), "name": name, **system}
-    files = files_below(BINDINGS / "node", "index.js", "index.d.ts", "lib/*.js")
+    files = files_below(BINDINGS / "node", "*.js", "*.d.ts", "lib/**/*.js")
     files["libnodedb.so"] = options.library.read_bytes()
     command, program = {"bin": {"ndb": "bin/ndb"}}, {"bin/ndb": options.ndb.read_bytes()}
     if not is_split:

@@ -5,7 +5,7 @@
 export type Parameter = null | boolean | number | bigint | string | Date | Uint8Array | Float32Array | object;
 
 /**
- * bigint is a BigInt, timestamptz a Date, bytea a Buffer, and JSON is parsed. Vectors and arrays are arrays. Other numbers
+ * bigint is a BigInt, timestamptz a Date, bytea a Buffer (in a renderer a Uint8Array), and JSON is parsed. Vectors and arrays are arrays. Other numbers
  * are numbers, but numeric is a string, like all remaining types.
  */
 export type Row = Record<string, unknown>;
@@ -126,5 +126,8 @@ export class DatabaseError extends Error {
   readonly position?: number;
 }
 
-/** Opens a data directory in this process, or connects to a URL such as ndb://user:password@host:6433/database. */
+/**
+ * Opens a data directory in this process, or connects to a URL such as ndb://user:password@host:6433/database. The location
+ * ":memory:" is a new, empty database in memory, which ends with the connection.
+ */
 export function connect(location: string, options?: ConnectOptions): Promise<Connection>;

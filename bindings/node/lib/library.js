@@ -4,11 +4,12 @@
 const fs = require("node:fs");
 const path = require("node:path");
 const koffi = require("koffi");
+const { DatabaseError } = require("./error.js");
 
 const [OK, ERROR, DONE, TIMEOUT] = [0, 1, 2, 3];
 const [UNTIL_ROWS, UNTIL_END] = [0, 1];
-const BIGINT_AS_STRING = 1;
-const KIND = { NULL: 0, BOOL: 1, TEXT: 4, BYTES: 5 };
+const [BIGINT_AS_STRING, VALUES_AS_TEXT] = [1, 2];
+const KIND = { NULL: 0, BOOL: 1, INT: 2, DOUBLE: 3, TEXT: 4, BYTES: 5 };
 
 const TEXTS = ["code", "message", "detail", "hint", "context", "table", "column", "constraint"];
 const Failure = koffi.struct({ ...Object.fromEntries(TEXTS.map(name => [name, "const char *"])), position: "uint32_t" });
@@ -21,14 +22,6 @@ const Value = koffi.struct({
   type_name: "const char *",
 });
 
-class DatabaseError extends Error {
-  constructor({ message, ...fields }) {
-    super(message);
-    for (const [name, value] of Object.entries(fields)) if (value) this[name] = value;
-  }
-}
-DatabaseError.prototype.name = "DatabaseError";
-
 const out = type => koffi.out(koffi.pointer(type));
 const [handle, text, texts, error] = ["uintptr_t", "const char *", "const char **", out("void *")];
 const values = [koffi.pointer(Value), "size_t"];
@@ -37,6 +30,7 @@ const SIGNATURES = {
   error_free: ["void", ["void *"]],
   connect: ["int", [text, texts, out(handle), error]],
   connect_again: request(),
+  connect_as: request(text),
   close: ["int", [handle, error]],
   descriptor: ["int", [handle, out("int"), error]],
   query: request(text, ...values),
@@ -78,7 +72,9 @@ function library() {
 
 function checked(status, [pointer]) {
   if (status !== ERROR) return status;
-  const fields = koffi.decode(pointer, Failure);
+  // One by one: koffi 3.5 crashes in Deno 2.8 when it decodes a whole struct.
+  const field = ({ name, offset, type }) => [name, koffi.decode(pointer, offset, type)];
+  const fields = Object.fromEntries(Object.values(koffi.type(Failure).members).map(field));
   library().error_free(pointer);
   throw new DatabaseError(fields);
 }
@@ -103,7 +99,7 @@ const ASIDE_MAX = 64;
 const asideWaiting = [];
 let asideCount = 0;
 
-/** The same on the thread pool, for connecting and closing. */
+/** The same on the thread pool, for calls that wait or compute. */
 async function callAside(name, ...given) {
   checkStrings(given);
   const failure = [null];
@@ -119,5 +115,30 @@ async function callAside(name, ...given) {
   }
 }
 
-module.exports = { OK, DONE, TIMEOUT, UNTIL_ROWS, UNTIL_END, BIGINT_AS_STRING, KIND };
-Object.assign(module.exports, { DatabaseError, library, call, callAside });
+const NULL = { kind: KIND.NULL, integer: 0, real: 0, data: null, length: 0, type_name: null };
+
+/** The ndb_value of null, a boolean, a number, a bigint, a Uint8Array, or a string with an optional SQL type. */
+function cValue(value, type = null) {
+  if (value === null) return NULL;
+  if (typeof value === "boolean") return { ...NULL, kind: KIND.BOOL, integer: Number(value) };
+  if (typeof value === "bigint") return { ...NULL, kind: KIND.INT, integer: value };
+  if (typeof value === "number") return { ...NULL, kind: KIND.DOUBLE, real: value };
+  const [kind, data] = typeof value === "string" ? [KIND.TEXT, Buffer.from(value)] : [KIND.BYTES, value];
+  return { ...NULL, kind, data, length: data.length, type_name: type };
+}
+
+const KEY_OPTIONS = ["passphrase", "passphrase_file", "key_file", "key_command"];
+
+/** The options of ndb_connect. */
+function cOptions(options) {
+  for (const [name, value] of Object.entries(options)) {
+    // An unset variable or a promise must not give a plain directory, or become a passphrase.
+    const isText = typeof value === "string" && value !== "";
+    if (KEY_OPTIONS.includes(name) && !isText) throw new TypeError(`${name} must be a string that is not empty`);
+  }
+  const pairs = Object.entries(options).filter(([, value]) => value !== undefined);
+  return [...pairs.map(pair => pair.join("=")), null];
+}
+
+module.exports = { OK, DONE, TIMEOUT, UNTIL_ROWS, UNTIL_END, BIGINT_AS_STRING, VALUES_AS_TEXT };
+Object.assign(module.exports, { library, call, callAside, cOptions, cValue });

@@ -5,16 +5,18 @@
 "use strict";
 
 const net = require("node:net");
-const { OK, DONE, UNTIL_ROWS, UNTIL_END, BIGINT_AS_STRING, library, call, callAside } = require("./library.js");
-const { parseJson } = require("./values.js");
+const { OK, DONE, UNTIL_ROWS, UNTIL_END, BIGINT_AS_STRING, library, call, callAside, cValue } = require("./library.js");
+const { QueuedSession } = require("./queue.js");
+const { Parameters, parseJson } = require("./values.js");
 
-class Session {
+const cArguments = item => (item instanceof Parameters ? [item.values.map(value => cValue(value)), item.values.length] : [item]);
+
+class Session extends QueuedSession {
   #handle;
   #socket;
   #waiting = [];
-  #queue = Promise.resolve();
 
-  /** `name` is connect or connect_again. */
+  /** `name` is connect, connect_again or connect_as. */
   static async open(name, ...given) {
     const handle = [0];
     await callAside(name, ...given, handle);
@@ -27,6 +29,7 @@ class Session {
   }
 
   constructor(handle) {
+    super();
     const descriptor = [0];
     call("descriptor", handle, descriptor);
     this.#handle = handle;
@@ -38,6 +41,11 @@ class Session {
 
   again() {
     return Session.open("connect_again", this.#handle);
+  }
+
+  /** Opens the restricted session of an end user. */
+  as(claims) {
+    return Session.open("connect_as", this.#handle, JSON.stringify(claims));
   }
 
   wake() {
@@ -54,34 +62,8 @@ class Session {
   start(name, given, signal) {
     signal?.throwIfAborted();
     const handle = [0];
-    call(name, this.#handle, ...given, handle);
+    call(name, this.#handle, ...given.flatMap(cArguments), handle);
     return new Result(this, handle[0], signal);
-  }
-
-  /** Runs a request after those before it, and resolves to all of its answer. */
-  run(name, given = [], signal) {
-    let isStarted = false;
-    const done = this.#queue.then(async () => {
-      isStarted = true;
-      const result = this.start(name, given, signal);
-      try {
-        await result.wait(UNTIL_END);
-        const batches = [];
-        for (let batch; (batch = await result.batch()); ) batches.push(batch);
-        return { rows: batches.flat(), columns: result.columns(), ...result.outcome() };
-      } finally {
-        result.free();
-      }
-    });
-    this.#queue = done.catch(() => {});
-    if (!signal) return done;
-    return new Promise((resolve, reject) => {
-      // Once it has started, the server decides whether it takes effect.
-      const abort = () => isStarted || reject(signal.reason);
-      if (signal.aborted) abort();
-      signal.addEventListener("abort", abort);
-      done.then(resolve, reject).finally(() => signal.removeEventListener("abort", abort));
-    });
   }
 
   async close() {
@@ -97,15 +79,20 @@ class Result {
   #session;
   #handle;
   #signal;
-  #cancel = () => library().result_cancel(this.#handle);
+  cancel = () => library().result_cancel(this.#handle);
 
   constructor(session, handle, signal) {
     [this.#session, this.#handle, this.#signal] = [session, handle, signal];
-    signal?.addEventListener("abort", this.#cancel);
+    signal?.addEventListener("abort", this.cancel);
   }
 
   async wait(until) {
     while (call("result_wait", this.#handle, until, 0) !== OK) await this.#session.progress();
+  }
+
+  /** Waits for the end of the request, and keeps all its rows meanwhile. */
+  end() {
+    return this.wait(UNTIL_END);
   }
 
   /** The next rows as arrays of JSON values, with bigints as strings; undefined at the end. */
@@ -113,6 +100,12 @@ class Result {
     await this.wait(UNTIL_ROWS);
     const rows = [null];
     return call("result_json", this.#handle, BIGINT_AS_STRING, rows) === DONE ? undefined : parseJson(rows[0]);
+  }
+
+  /** The rows that have arrived, as JSON that the thread pool writes; undefined at the end. Do not free the result meanwhile. */
+  async textAside() {
+    const rows = [null];
+    return (await callAside("result_json", this.#handle, BIGINT_AS_STRING, rows)) === DONE ? undefined : rows[0];
   }
 
   columns() {
@@ -130,7 +123,7 @@ class Result {
 
   /** Cancels the request if it still runs. */
   free() {
-    this.#signal?.removeEventListener("abort", this.#cancel);
+    this.#signal?.removeEventListener("abort", this.cancel);
     library().result_free(this.#handle);
   }
 }

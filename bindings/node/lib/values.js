@@ -1,21 +1,18 @@
-// Converts parameters, and the values of results from their forms in JSON.
+// Converts parameters, and the values of results from their forms in JSON. It needs nothing of Node.js, so a renderer can load it.
 "use strict";
-
-const { randomUUID } = require("node:crypto");
-const { KIND } = require("./library.js");
 
 /** A copy of binary data, because a request may be sent later. Undefined for other values. */
 function bytesOf(value) {
-  if (value instanceof ArrayBuffer) return Buffer.from(value.slice(0));
+  if (value instanceof ArrayBuffer) return new Uint8Array(value.slice(0));
   if (!(value instanceof Uint8Array || value instanceof DataView)) return undefined;
-  return Buffer.from(new Uint8Array(value.buffer, value.byteOffset, value.byteLength));
+  return new Uint8Array(value.buffer, value.byteOffset, value.byteLength).slice();
 }
 
 /** JSON.stringify would write these as {}. */
 const OPAQUE = [Map, Set, WeakMap, WeakSet, Promise, RegExp];
 
 /** JSON.parse and JSON.stringify have no bigints, so these pass through them as strings that begin with this. */
-const BIGINT = randomUUID();
+const BIGINT = crypto.getRandomValues(new Uint8Array(16)).toHex();
 const MARKED = new RegExp(`"${BIGINT}(-?\\d+)"`, "g");
 
 /** Like JSON.parse, but an integer that a number cannot hold becomes a bigint. */
@@ -34,7 +31,7 @@ function parseJson(text) {
 /** The replacer for values inside of arrays and objects. */
 function jsonForm(key, value) {
   const bytes = bytesOf(this[key]);
-  if (bytes) return `\\x${bytes.toString("hex")}`;
+  if (bytes) return `\\x${bytes.toHex()}`;
   const opaque = OPAQUE.find(type => value instanceof type);
   if (opaque) throw new TypeError(`a parameter cannot be or contain a ${opaque.name}`);
   if (ArrayBuffer.isView(value)) return Array.from(value);
@@ -51,18 +48,16 @@ function textForm(value) {
   throw new TypeError(`a parameter cannot be ${typeof value}`);
 }
 
-/** An array of ndb_value and its length. Most values go as text, which takes the type that it meets in the statement. */
-function cValues(values = []) {
-  if (!Array.isArray(values)) throw new TypeError("the parameters must be an array");
-  const none = { kind: KIND.NULL, integer: 0, real: 0, data: null, length: 0, type_name: null };
-  const converted = Array.from(values, value => {
-    if (value === null) return none;
-    if (typeof value === "boolean") return { ...none, kind: KIND.BOOL, integer: Number(value) };
-    const bytes = bytesOf(value);
-    const [kind, data] = bytes ? [KIND.BYTES, bytes] : [KIND.TEXT, Buffer.from(textForm(value))];
-    return { ...none, kind, data, length: data.length };
-  });
-  return [converted, converted.length];
+/** The parameters of a request, as they were at the call. Most become text, which takes the type that it meets in the statement. */
+class Parameters {
+  /** Each is null, a boolean, a string or a Uint8Array. */
+  values;
+
+  constructor(given = []) {
+    if (!Array.isArray(given)) throw new TypeError("the parameters must be an array");
+    const isPlain = value => value === null || typeof value === "boolean";
+    this.values = Array.from(given, value => (isPlain(value) ? value : (bytesOf(value) ?? textForm(value))));
+  }
 }
 
 /** Infinity and years before Christ stay text. */
@@ -76,7 +71,7 @@ const DECODERS = new Map([
   ["bigint", BigInt],
   ["real", Number],
   ["double precision", Number],
-  ["bytea", text => Buffer.from(text.slice(2), "hex")],
+  ["bytea", text => globalThis.Buffer?.from(text.slice(2), "hex") ?? Uint8Array.fromHex(text.slice(2))],
   ["timestamp with time zone", moment],
 ]);
 
@@ -90,14 +85,4 @@ function rowDecoder(columns) {
   return row => Object.fromEntries(columns.map(({ name }, at) => [name, decoders[at](row[at])]));
 }
 
-const KEY_OPTIONS = ["passphrase", "passphrase_file", "key_file", "key_command"];
-
-/** An unset variable or a promise must not give a plain directory, or become a passphrase. */
-function checkKeyOptions(options) {
-  for (const [name, value] of Object.entries(options)) {
-    const isText = typeof value === "string" && value !== "";
-    if (KEY_OPTIONS.includes(name) && !isText) throw new TypeError(`${name} must be a string that is not empty`);
-  }
-}
-
-module.exports = { checkKeyOptions, cValues, parseJson, rowDecoder };
+module.exports = { Parameters, parseJson, rowDecoder, textForm };
