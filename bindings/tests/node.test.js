@@ -2,39 +2,27 @@
 "use strict";
 
 const assert = require("node:assert/strict");
-const { spawn } = require("node:child_process");
-const { once } = require("node:events");
 const fs = require("node:fs");
-const os = require("node:os");
 const path = require("node:path");
-const readline = require("node:readline");
 const { after, before, beforeEach, describe, test } = require("node:test");
 const { connect, DatabaseError } = require("../node");
+const { program, scratch, serve } = require("./support.js");
 
-const scratch = fs.mkdtempSync(path.join(os.tmpdir(), "nodedb-node-"));
-process.on("exit", () => fs.rmSync(scratch, { recursive: true, force: true }));
-const lines = child => readline.createInterface(child.stdout)[Symbol.asyncIterator]();
-
-for (const where of ["embedded", "remote"]) {
+for (const where of ["embedded", "memory", "remote"]) {
   describe(where, () => {
     let db, server;
     const one = async (...statement) => Object.values((await db.query(...statement)).rows[0])[0];
 
     before(async () => {
-      let location = path.join(scratch, where);
-      if (where === "remote") {
-        const ports = ["--pg-port", "0", "--http-port", "0", "--native-port", "0"];
-        server = spawn(process.env.NDB, ["serve", "--data-dir", location, ...ports], { stdio: ["ignore", "pipe", "ignore"] });
-        location = "ndb://" + /native=(\S+)/.exec((await lines(server).next()).value)[1];
-      }
-      db = await connect(location);
+      if (where === "remote") server = await serve(where);
+      db = await connect(server?.url ?? (where === "memory" ? ":memory:" : path.join(scratch, where)));
       for (const sql of fs.readFileSync(path.join(__dirname, "packages.sql"), "utf8").trim().split("\n")) await db.query(sql);
       await db.query("CREATE TABLE t (id INT PRIMARY KEY, n INT)");
     });
     beforeEach(() => db.query("DELETE FROM t"));
     after(async () => {
       await db?.close();
-      if (server?.kill("SIGKILL")) await once(server, "exit");
+      await server?.kill();
     });
 
     test("the question", async () => {
@@ -182,16 +170,14 @@ for (const where of ["embedded", "remote"]) {
 
 test("what was acknowledged survives a kill, and close ends what waits", async () => {
   const data = path.join(scratch, "killed");
-  const writer = `(async () => {
-    const db = await require(process.argv[1]).connect(process.argv[2]);
+  const writer = program(`(async () => {
+    const db = await require(PACKAGE).connect(${JSON.stringify(data)});
     await db.query("CREATE TABLE t (id INT PRIMARY KEY)");
-    for (let id = 0; ; id++) console.log(await db.put("t", [{ id }]));
-  })()`;
-  const child = spawn(process.execPath, ["-e", writer, require.resolve("../node"), data], { stdio: ["ignore", "pipe", "inherit"] });
-  const told = lines(child);
-  for (let count = 0; count < 20; count++) assert.equal((await told.next()).value, "1");
-  child.kill("SIGKILL");
-  await once(child, "exit");
+    for (let id = 0; ; id++) console.log(String(await db.put("t", [{ id }])));
+  })()`);
+  for (let count = 0; count < 20; count++) assert.equal(await writer.line(), "1");
+  writer.child.kill("SIGKILL");
+  await writer.exited;
 
   const db = await connect(data, { cores: 1 });
   const live = db.live("LIVE SELECT id FROM t WHERE id < 20");
