@@ -10,7 +10,7 @@
 //!   A command with `curl`'s `--max-time` ends when it has printed as many lines as are expected, not by the clock.
 //! * a block with a file's name after its language (`csv people.csv`) writes that file. In programs
 //!   (`.py`, `.js`) the default ports stand for the node's own, too.
-//! * `rust` blocks are excerpts of the SDK's example `guide`, which runs here, too.
+//! * `rust` blocks are excerpts of the SDK's example `guide` or of [`embedded_rust`], which run here, too.
 //! * other languages are not run. `<!-- sql … -->` and `<!-- console … -->` run, but are not shown.
 //!
 //! `…` in an expected output stands for what varies. `NODEDB_TEST_UPDATE=1` writes the real output
@@ -19,6 +19,7 @@
 //!
 //! The blocks after [`NETWORK_BEGIN`] run only with `NODEDB_TEST_NETWORK`, which also selects the pages that have them.
 
+mod embedded_rust;
 mod page;
 #[path = "../../../../nodedb-client/examples/guide/steps.rs"]
 mod sdk;
@@ -53,11 +54,15 @@ const QUICK_PAGES: [&str; 3] = ["README.md", "getting-started.md", "question.md"
 
 /// The pages that need the C library. `bindings/tests/run` provides what they use, and sets `NODEDB_TEST_BINDINGS` to run
 /// only them.
-const BINDING_PAGES: [&str; 4] = [
+const BINDING_PAGES: [&str; 8] = [
     "c.md",
+    "deno.md",
+    "electron.md",
     "embedded-node.md",
     "embedded-python.md",
     "generated-clients.md",
+    "gun-style.md",
+    "synchronous-api.md",
 ];
 
 fn tests_bindings() -> bool {
@@ -338,15 +343,26 @@ impl Place {
 /// runs to its end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_sdk_example_is_the_guide() {
+    let example = concat!(
+        include_str!("../../../../nodedb-client/examples/guide/main.rs"),
+        include_str!("../../../../nodedb-client/examples/guide/steps.rs"),
+    );
+    assert_excerpts("sdk.md", example);
+    let mut place = Place::new();
+    let url = format!("ndb://{}", place.server().native);
+    let client = Client::connect(&url).await.expect("a connection");
+    sdk::run(&client).await.expect("the example runs");
+}
+
+/// Panics unless the `rust` blocks of a guide stand in `example` as they are, in their order.
+fn assert_excerpts(guide: &str, example: &str) {
     let flat = |text: &str| {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         lines.join("\n")
     };
-    let page = std::fs::read_to_string(project().join("docs/guides/sdk.md")).expect("the guide");
-    let example = flat(concat!(
-        include_str!("../../../../nodedb-client/examples/guide/main.rs"),
-        include_str!("../../../../nodedb-client/examples/guide/steps.rs"),
-    ));
+    let page =
+        std::fs::read_to_string(project().join("docs/guides").join(guide)).expect("the guide");
+    let example = flat(example);
     let mut at = 0;
     for block in page.split("```rust\n").skip(1) {
         let block = flat(block.split("```").next().unwrap_or_default());
@@ -354,10 +370,6 @@ async fn the_sdk_example_is_the_guide() {
         at += found.unwrap_or_else(|| panic!("the example lacks, or has elsewhere:\n{block}"));
     }
     assert!(at > 0, "the guide shows code");
-    let mut place = Place::new();
-    let url = format!("ndb://{}", place.server().native);
-    let client = Client::connect(&url).await.expect("a connection");
-    sdk::run(&client).await.expect("the example runs");
 }
 
 /// Replaces each whole number in `text` that is the first of a pair with the second.
