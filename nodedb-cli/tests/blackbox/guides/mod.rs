@@ -45,7 +45,13 @@ const PROGRAMS: [(&str, &[&str]); 5] = [
             "import asyncpg, psycopg, pyiceberg, sqlalchemy, websockets",
         ],
     ),
-    ("node", &["-e", "require('pg'); require('eventsource')"]),
+    (
+        "node",
+        &[
+            "-e",
+            "for (const name of ['pg', 'eventsource', '@supabase/supabase-js', 'postgraphile']) require.resolve(name)",
+        ],
+    ),
 ];
 
 /// The pages that run at the quick level.
