@@ -8,7 +8,7 @@ use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::routine::{EventFunction, Internal, Language, Routine};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::cursor::PreparedStatement;
-use nodedb_sql::statement::setting::SettingStatement;
+use nodedb_sql::statement::setting::{SetConfig, SettingStatement};
 use nodedb_sql::statement::transaction::Control;
 use nodedb_types::access::{Authority, Part};
 use nodedb_types::schema::View;
@@ -17,6 +17,13 @@ use sqlparser::ast;
 
 /// The setting that holds the claims of an end user, as JSON.
 pub const CLAIMS: &str = "request.jwt.claims";
+
+/// The setting in which a routine lists headers for the response to a REST request.
+pub const RESPONSE_HEADERS: &str = "response.headers";
+/// The setting in which a routine chooses the status of the response to a REST request.
+pub const RESPONSE_STATUS: &str = "response.status";
+/// The settings that only the REST API reads. `set_config` can change them, and they outlast trusted code.
+pub const RESPONSE_SETTINGS: [&str; 2] = [RESPONSE_HEADERS, RESPONSE_STATUS];
 
 /// The allowed rows of the table of statements, by their leading words.
 #[rustfmt::skip]
@@ -36,12 +43,17 @@ const SETTINGS: &[&str] = &[
     "default_transaction_isolation", "default_transaction_read_only", "transaction_isolation", "transaction_read_only",
     "default_text_search_config", "hnsw.ef_search", "hnsw.iterative_scan", "vector_recall",
     "pg_trgm.similarity_threshold", "pg_trgm.strict_word_similarity_threshold", "pg_trgm.word_similarity_threshold",
+    RESPONSE_HEADERS, RESPONSE_STATUS,
 ];
 
 /// The settings that can only be read.
 const SHOWN_SETTINGS: &[&str] = &[
     CLAIMS,
     "integer_datetimes",
+    "request.cookies",
+    "request.headers",
+    "request.method",
+    "request.path",
     "server_encoding",
     "server_version",
     "server_version_num",
@@ -105,6 +117,7 @@ pub fn check_statement(parsed: &Parsed, is_trusted: bool) -> Result<()> {
             }
         ),
         Statement::Cursor(_) | Statement::Publish(_) | Statement::ReadStream(_) => true,
+        Statement::SetConfig(set) if sets_response(set) => true,
         Statement::SetConfig(_) if !is_trusted => return Err(refused("set_config()")),
         Statement::SetConfig(_) | Statement::Notification(_) => is_trusted,
         Statement::Setting(own) => match &**own {
@@ -122,6 +135,26 @@ pub fn check_statement(parsed: &Parsed, is_trusted: bool) -> Result<()> {
     } else {
         Err(refused(parsed.syntax.tag))
     }
+}
+
+/// Whether a query of `set_config` calls changes only [`RESPONSE_SETTINGS`], which it names by literals.
+fn sets_response(set: &SetConfig) -> bool {
+    let ast::Statement::Query(query) = &set.arguments else {
+        return false;
+    };
+    let is_listed = |item: &ast::SelectItem| {
+        if let ast::SelectItem::UnnamedExpr(ast::Expr::Cast { expr, .. }) = item
+            && let ast::Expr::Nested(name) = &**expr
+            && let ast::Expr::Value(name) = &**name
+            && let ast::Value::SingleQuotedString(name) = &name.value
+        {
+            has(&RESPONSE_SETTINGS, name)
+        } else {
+            false
+        }
+    };
+    let arguments = query.body.as_select().map(|own| &own.projection);
+    set.reads == 0 && arguments.is_some_and(|all| all.iter().step_by(3).all(is_listed))
 }
 
 fn has(list: &[&str], name: &str) -> bool {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use nodedb_bridge::expression::RowTest;
 use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::name::denied;
-use nodedb_query::BindContext;
 use nodedb_query::restricted;
 use nodedb_query::settings::{REPLICATION_ROLE, SESSION_USER, check_may_set};
+use nodedb_query::{BindContext, has_trusted_before_trigger};
 use nodedb_sql::name;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::Class;
@@ -20,7 +20,7 @@ use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::snapshot::SessionCatalog;
 use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::node::space::charge_reserve;
-use nodedb_types::access::{Authority, ObjectKind, Privilege, Privileges};
+use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::role::Role;
 use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, SqlState};
 
@@ -41,7 +41,8 @@ pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
 /// Removes the `DETAIL` of an error about a table if it could reveal row values that the session may not see. That is the
 /// case if the table's row policies or masks apply to the role, or if the role lacks `SELECT` on the table.
 ///
-/// In a restricted session it is always removed, because a table can be closed to a role that has `SELECT`.
+/// In a restricted session a table can be closed to a role that has `SELECT`, and trusted code can write values that the
+/// client must not see. So there the detail stays only for a table that its owner has opened, and outside of routines.
 pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> Failure {
     let (Some(table), Some(_)) = (&failure.object().table, failure.detail()) else {
         return failure;
@@ -53,7 +54,12 @@ pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> 
     };
     // A row of a partition may have been written through a table above it.
     let mut tables = std::iter::successors(catalog.collection(table), |own| catalog.parent(own));
-    if session.inputs.is_restricted || tables.any(hides) {
+    let is_open = |of: &Arc<Collection>| {
+        of.access.opened.contains(&Part::Whole)
+            && !has_trusted_before_trigger(of, |id| catalog.routine_by_id(id).cloned())
+    };
+    let is_plain = failure.context().is_none() && catalog.collection(table).is_some_and(is_open);
+    if session.inputs.is_restricted && !is_plain || tables.any(hides) {
         failure.without_detail()
     } else {
         failure

@@ -174,7 +174,7 @@ pub use type_name::{check_column_type, resolve_type};
 pub use variable::{
     Conflict, Variable, VariableUse, Variables, no_record_field, unassigned_record,
 };
-pub use view::{view_of, view_types};
+pub use view::{view_of, view_sources, view_types};
 pub use with::PartKind;
 pub use write::{
     CREATED_TABLE, NewRow, RowFilter, RowMaker, async_trigger, trigger_condition,

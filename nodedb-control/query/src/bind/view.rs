@@ -106,7 +106,7 @@ pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<Dec
 }
 
 /// Returns the table column that each column of a view shows unchanged. The list is empty if the view does not bind.
-pub(super) fn view_sources(view: &Arc<View>, context: &BindContext<'_>) -> Vec<ColumnSource> {
+pub fn view_sources(view: &Arc<View>, context: &BindContext<'_>) -> Vec<ColumnSource> {
     let mut binder = Binder::new(context, &[]);
     binder.definition.begin().is_view = true;
     let bound = nodedb_types::budget::scope(|| query_of_view(&mut binder, view));

@@ -33,6 +33,7 @@ use std::sync::Arc;
 use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::routine::{CallOrigin, Declared, Internal, Language, Routine};
+use nodedb_query::restricted::RESPONSE_SETTINGS;
 use nodedb_query::settings::Settings;
 use nodedb_transaction::node::activity::Protocol;
 use nodedb_transaction::node::cancel::Deadline;
@@ -331,7 +332,13 @@ impl Drop for Scope<'_> {
         }
         if let Some((settings, local)) = self.restricted.take().map(|own| *own) {
             if !session.settings.is_copy_of(&settings) {
+                let response = RESPONSE_SETTINGS.map(|name| (name, session.settings.get(name)));
                 session.settings.go_back_to(settings);
+                for (name, value) in response {
+                    value
+                        .into_iter()
+                        .for_each(|own| session.settings.restore(name, &own));
+                }
             }
             session.replace_local(local);
         }

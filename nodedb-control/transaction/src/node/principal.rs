@@ -41,6 +41,10 @@ pub enum Basis {
     Provider(DatabaseId, Arc<AuthProvider>),
     /// The superuser who runs a request as an end user.
     Superuser(RoleId),
+    /// A login with a password or a certificate, which a listener has restricted.
+    Login,
+    /// The setting that gives clients without credentials a role.
+    Anonymous,
 }
 
 /// Identifies the owner of a transaction, a stored reply or a running request.
@@ -80,7 +84,7 @@ impl Principal {
 
     /// Whether the role must have the attribute `LOGIN`. That of an end user need not.
     pub fn needs_login(&self) -> bool {
-        matches!(self.basis(), None | Some(Basis::Token(_)))
+        matches!(self.basis(), None | Some(Basis::Token(_) | Basis::Login))
     }
 
     pub fn id(&self) -> PrincipalId {
@@ -144,6 +148,7 @@ impl Principal {
                 .get(*database)
                 .is_some_and(|catalog| catalog.load().auth_providers().any(|now| now == provider)),
             Basis::Superuser(id) => shared.authority(*id).is_superuser,
+            Basis::Login | Basis::Anonymous => true,
         };
         let message = match shared.role_by_id(self.role.id) {
             _ if now_us >= own.expires_us => "the token has expired",
