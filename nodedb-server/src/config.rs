@@ -91,6 +91,8 @@ pub struct Config {
     pub cluster: ClusterSettings,
     /// The web origins from which a browser page may call the HTTP API (CORS).
     pub http_allow_origin: nodedb_protocol::http::Origins,
+    /// The schemas and the anonymous role of the REST API.
+    pub rest: nodedb_protocol::http::rest::Settings,
     /// The folder with the control files and scripts of extensions.
     pub extension_dir: Option<PathBuf>,
     /// A file with the superuser's password.
@@ -484,6 +486,21 @@ pub static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "rest_schemas",
+        help: "schemas that the REST API serves at /rest/v1/, separated by commas; the first is the default",
+        default: "none",
+        set: |c, v| c.rest.set_schemas(v),
+    },
+    Setting {
+        name: "rest_anonymous_role",
+        help: "role of REST requests without credentials",
+        default: "none",
+        set: |c, v| {
+            c.rest.anonymous_role = (!v.is_empty()).then(|| v.into());
+            Ok(())
+        },
+    },
+    Setting {
         name: "backup_log",
         help: "log that is kept after a backup for the next one, such as 1GB; 0 keeps none",
         default: "4GB, at most a quarter of the free space",
@@ -707,6 +724,7 @@ impl Default for Config {
             disk_reserve: None,
             reply_retention: Duration::from_secs(24 * 3600),
             http_allow_origin: Default::default(),
+            rest: Default::default(),
             extension_dir: None,
             superuser_password: None,
             consumers: ConsumerConfig {

@@ -76,6 +76,7 @@ pub(crate) struct Sockets {
     pub unix: Option<UnixSocket>,
     replies_kept: Duration,
     origins: http::Origins,
+    rest: http::rest::Settings,
 }
 
 impl Sockets {
@@ -109,6 +110,7 @@ impl Sockets {
             unix: unix.transpose()?,
             replies_kept: config.reply_retention,
             origins: config.http_allow_origin.clone(),
+            rest: config.rest.clone(),
         })
     }
 
@@ -145,12 +147,13 @@ impl Sockets {
         }
         let (http, serving, node) = (duplicate(&self.http)?, pool.clone(), node.clone());
         let (replies_kept, origins) = (self.replies_kept, self.origins.clone());
+        let rest = self.rest.clone();
         pool.submit_to_listener(Box::new(move |_| {
             Box::pin(async move {
                 let listener = tokio::net::TcpListener::from_std(http)
                     .expect("the worker's runtime can watch a socket");
                 // It ends when the node stops.
-                let _ = http::serve(listener, serving, node, replies_kept, origins).await;
+                let _ = http::serve(listener, serving, node, replies_kept, origins, rest).await;
             })
         }))
     }

@@ -9,6 +9,7 @@ mod arrow_stream;
 pub mod buffers;
 mod client_certificate;
 pub mod client_schema;
+mod foreign_key;
 pub mod http;
 pub mod line;
 mod listener;

@@ -31,6 +31,7 @@ mod queues;
 mod races;
 mod reference;
 mod replication;
+mod rest;
 mod routines;
 mod scan;
 mod schema;

@@ -48,7 +48,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "nodedb-protocol",
-        "types bridge sql expr files executor query transaction ddl control services sync",
+        "types bridge sql expr files planner executor query transaction ddl control services sync",
     ),
     (
         "nodedb-redis",

@@ -81,8 +81,8 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-control/protocol",
-        "arrow_stream buffers client_certificate client_schema network tls listener outbound line otlp \
-         pgwire http native relayed sql_ports",
+        "arrow_stream buffers client_certificate client_schema foreign_key network tls listener outbound line \
+         otlp pgwire http native relayed sql_ports",
     ),
     (
         "nodedb-control/pg_catalog",

@@ -21,7 +21,7 @@ use nodedb_types::{DatabaseId, Failure, SqlState};
 
 use super::forwarded::is_forwarded;
 use super::listener::{Certified, HEALTH_PATHS};
-use super::{DATABASE_HEADER, Server, failed, problem, routes, sessions};
+use super::{DATABASE_HEADER, Server, failed, problem, rest, routes, sessions};
 use crate::admission::Admission;
 use crate::listener::jwt;
 use crate::login::{self, Admitted, Credentials, Demand};
@@ -86,7 +86,13 @@ pub(super) async fn authenticate(
     if routes::is_public(path) || is_of_session && request.method() != Method::GET {
         return next.run(request).await;
     }
-    match admit(&server, &admission, headers, origin, certified).await {
+    let is_rest = rest::has(path);
+    let admitted = if is_rest && rest::login::is_anonymous(headers, &certified) {
+        rest::login::anonymous(&server.node, &server.rest, origin).map(|own| (own, How::Nothing))
+    } else {
+        admit(&server, &admission, headers, origin, certified).await
+    };
+    match admitted {
         Ok((mut login, how)) => {
             if let Err(failure) = admission.count_http(&server.node, &login.principal) {
                 return failed(&failure);
@@ -97,6 +103,9 @@ pub(super) async fn authenticate(
                         Ok(principal) => principal,
                         Err(failure) => return failed(&failure),
                     };
+            }
+            if is_rest && let Err(failure) = rest::login::restrict(&mut login) {
+                return failed(&failure);
             }
             let principal = login.principal.clone();
             login.origin.database = match database_of(&server.node, headers) {

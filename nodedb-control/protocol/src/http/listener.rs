@@ -25,6 +25,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::forwarded;
+use super::rest::escape::Escaping;
 use crate::admission;
 use crate::listener::round_robin;
 use crate::login;
@@ -213,7 +214,7 @@ async fn connection(
         .keep_alive(scope != Scope::Node)
         .max_buf_size(HTTP_HEAD_BYTES_MAX)
         .header_read_timeout(HEAD_MAX);
-    let connection = builder.serve_connection(TokioIo::new(stream), answer);
+    let connection = builder.serve_connection(TokioIo::new(Escaping::new(stream)), answer);
     let mut connection = pin!(connection.with_upgrades());
     let ended = tokio::select! {
         _ = &mut connection => true,

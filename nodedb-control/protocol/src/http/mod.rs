@@ -32,6 +32,7 @@ mod paced;
 mod received;
 mod replies;
 mod request;
+pub mod rest;
 mod routes;
 mod sessions;
 mod sync;
@@ -42,6 +43,7 @@ mod transactions;
 mod upload;
 mod url;
 mod value;
+mod visible;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -105,6 +107,7 @@ struct Server {
     /// How long replies to requests with an `Idempotency-Key` are kept.
     replies_kept: Duration,
     origins: Origins,
+    rest: rest::Settings,
 }
 
 /// Serves HTTP until the node stops and all running requests are answered. `replies_kept` is how long the reply to a
@@ -115,6 +118,7 @@ pub fn serve(
     node: Arc<Node>,
     replies_kept: Duration,
     origins: Origins,
+    rest: rest::Settings,
 ) -> LocalBoxFuture<'static, std::io::Result<()>> {
     Box::pin(async move {
         let server = Server {
@@ -128,6 +132,7 @@ pub fn serve(
             links: Arc::new(value::link::Links::new().map_err(std::io::Error::other)?),
             replies_kept,
             origins: origins.clone(),
+            rest,
         };
         let (router, uploads) = (routes::router(&server), server.uploads.clone());
         let router = router
@@ -146,6 +151,10 @@ pub fn serve(
             ))
             .layer(axum::middleware::from_fn(influx::as_influx))
             .layer(axum::middleware::from_fn(iceberg::as_iceberg))
+            .layer(axum::middleware::from_fn_with_state(
+                server.clone(),
+                rest::as_postgrest,
+            ))
             .layer(axum::middleware::from_fn_with_state(
                 origins,
                 origins::share,

@@ -12,10 +12,14 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use nodedb_bridge::reloadable::Reloadable;
 
-use super::sessions;
+use super::{rest, sessions};
 
 /// Seconds for which a browser may keep the answer to a preflight request.
 const PREFLIGHT_SECONDS: &str = "600";
+
+/// The headers that a page can read of a response of the REST API. They are those of PostgREST.
+const EXPOSED_BY_REST: &str = "Content-Encoding, Content-Location, Content-Range, Content-Type, Date, Location, Server, \
+                               Transfer-Encoding, Range-Unit";
 
 /// The origins that CORS allows, in the form that browsers send, such as `https://app.example.com`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -68,6 +72,27 @@ impl Origins {
     }
 }
 
+/// Answers a preflight request for the REST API as PostgREST does. `asked` lists the headers that the page wants to send.
+fn rest_preflight(asked: Option<&HeaderValue>) -> Response {
+    let asked = asked.and_then(|all| all.to_str().ok()).unwrap_or_default();
+    let asked = asked.split(',').map(str::trim);
+    let asked = asked.filter(|own| !own.is_empty() && !own.eq_ignore_ascii_case("authorization"));
+    let names = ["Authorization"].into_iter().chain(asked);
+    let names = names.chain(["Accept", "Accept-Language", "Content-Language"]);
+    let allowed = [
+        (
+            header::ACCESS_CONTROL_ALLOW_METHODS,
+            "GET, POST, PATCH, PUT, DELETE, OPTIONS, HEAD",
+        ),
+        (
+            header::ACCESS_CONTROL_ALLOW_HEADERS,
+            &Vec::from_iter(names).join(", "),
+        ),
+        (header::ACCESS_CONTROL_MAX_AGE, "86400"),
+    ];
+    (allowed, ()).into_response()
+}
+
 /// Middleware that implements CORS for the allowed origins. It answers their preflight requests, which carry no
 /// credentials, and adds the headers that let their pages read all replies.
 pub(super) async fn share(
@@ -90,7 +115,10 @@ pub(super) async fn share(
             .as_ref()
             .is_some_and(|all| all.to_str().is_ok_and(|all| all.contains(sessions::HEADER)));
     let is_of_session = has_session || request.uri().path() == sessions::PATH;
-    let mut response = if is_preflight {
+    let is_rest = rest::has(request.uri().path());
+    let mut response = if is_preflight && is_rest {
+        rest_preflight(asked.as_ref())
+    } else if is_preflight {
         let allowed = [
             (
                 header::ACCESS_CONTROL_ALLOW_METHODS,
@@ -108,7 +136,11 @@ pub(super) async fn share(
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(
         header::ACCESS_CONTROL_EXPOSE_HEADERS,
-        HeaderValue::from_static(if is_of_session { "retry-after" } else { "*" }),
+        HeaderValue::from_static(match (is_rest, is_of_session) {
+            (true, _) => EXPOSED_BY_REST,
+            (false, true) => "retry-after",
+            (false, false) => "*",
+        }),
     );
     if is_of_session {
         headers.insert(

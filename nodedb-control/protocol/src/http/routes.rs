@@ -12,8 +12,8 @@ use nodedb_transaction::node::principal::Principal;
 use nodedb_types::{Failure, SqlState};
 
 use super::{
-    Server, cancel, console, events, failed, iceberg, influx, live, mcp, problem, sessions, sync,
-    topics, trace, transactions, upload, value,
+    Server, cancel, console, events, failed, iceberg, influx, live, mcp, problem, rest, sessions,
+    sync, topics, trace, transactions, upload, value,
 };
 
 const DOCUMENT: &str = include_str!("openapi.json");
@@ -70,6 +70,17 @@ fn all() -> Vec<Route> {
         route(GET, live::PATH, live::get),
         route(POST, live::PATH, live::post),
         route(POST, "/mcp", mcp::post),
+        route(GET, rest::ROOT, rest::root),
+        route(Method::OPTIONS, rest::ROOT, rest::root),
+        route(GET, rest::TABLE, rest::resource),
+        route(POST, rest::TABLE, rest::resource),
+        route(Method::PUT, rest::TABLE, rest::resource),
+        route(Method::PATCH, rest::TABLE, rest::resource),
+        route(DELETE, rest::TABLE, rest::resource),
+        route(Method::OPTIONS, rest::TABLE, rest::resource),
+        route(GET, rest::FUNCTION, rest::resource),
+        route(POST, rest::FUNCTION, rest::resource),
+        route(Method::OPTIONS, rest::FUNCTION, rest::resource),
         route(POST, "/write", influx::write),
         route(POST, "/api/v2/write", influx::write),
         route(GET, "/ping", influx::ping),
@@ -89,7 +100,7 @@ fn all() -> Vec<Route> {
 }
 
 /// The routes that a restricted login can use (S4).
-const RESTRICTED_ROUTES: [&str; 15] = [
+const RESTRICTED_ROUTES: [&str; 18] = [
     "/v1/query",
     "/v1/queries/{id}",
     "/v1/transactions",
@@ -105,6 +116,9 @@ const RESTRICTED_ROUTES: [&str; 15] = [
     "/v1/sync/pull",
     live::PATH,
     "/mcp",
+    rest::ROOT,
+    rest::TABLE,
+    rest::FUNCTION,
 ];
 
 async fn refuse_restricted(request: Request, next: Next) -> Response {

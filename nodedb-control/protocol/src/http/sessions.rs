@@ -33,7 +33,7 @@ use crate::login::{self, Admitted, Lifetime};
 pub(super) const PATH: &str = "/v1/session";
 pub(super) const HEADER: &str = "x-csrf-token";
 /// The port follows, so that two servers on one host do not replace each other's cookie.
-const COOKIE: &str = "ndb_session_";
+pub(super) const COOKIE: &str = "ndb_session_";
 
 /// How long a session lasts at most, and without a request.
 const LIFETIME: Duration = Duration::from_secs(12 * 3600);
@@ -75,7 +75,8 @@ fn suffix_of_page(origin: &HeaderValue) -> String {
     format!("_{:x}", xxhash_rust::xxh3::xxh3_64(origin.as_bytes()))
 }
 
-fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+/// The cookies of a request, each as `name=value`.
+pub(super) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let lines = headers.get_all(header::COOKIE).into_iter();
     lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
 }

@@ -31,12 +31,22 @@ use crate::shared::Listening;
 /// How far the clock of a provider may be ahead of the server's, in seconds.
 const CLOCK_SKEW_SECONDS: f64 = 30.0;
 
+// The details of refusals that the REST API tells apart.
+pub(crate) const MALFORMED: &str = "The token is malformed or too long.";
+pub(crate) const NO_PROVIDER: &str =
+    "No auth provider of the database has this issuer and audience.";
+pub(crate) const WRONG_KEY: &str =
+    "The signature or its algorithm fits no key of the auth provider.";
+pub(crate) const MISSING_CLAIMS: &str = "The token needs valid claims exp and sub.";
+pub(crate) const EXPIRED: &str = "The token has expired.";
+pub(crate) const NOT_YET_VALID: &str = "The token is not valid yet.";
+
 fn refused(why: impl Into<String>) -> Failure {
     Failure::new(SqlState::InvalidPassword, "token authentication failed").with_detail(why)
 }
 
 fn malformed() -> Failure {
-    refused("The token is malformed or too long.")
+    refused(MALFORMED)
 }
 
 /// The claims of a token.
@@ -188,7 +198,7 @@ impl Unverified<'_> {
 pub(super) async fn verify(node: &Node, text: &str, database: DatabaseId) -> Result<Principal> {
     let token = Unverified::parse(text).ok_or_else(malformed)?;
     let selectors: Selectors<'_> = members(&token.claims).ok_or_else(malformed)?;
-    let mut failure = refused("No auth provider of the database has this issuer and audience.");
+    let mut failure = refused(NO_PROVIDER);
     let Some(catalog) = node.catalogs.get(database).map(|own| own.load()) else {
         return Err(failure);
     };
@@ -203,9 +213,7 @@ pub(super) async fn verify(node: &Node, text: &str, database: DatabaseId) -> Res
                 let claims = Payload::parse(&token.claims).ok_or_else(malformed)?;
                 return admit(node, &catalog, provider, claims);
             }
-            Ok(false) => {
-                refused("The signature or its algorithm fits no key of the auth provider.")
-            }
+            Ok(false) => refused(WRONG_KEY),
             Err(failure) => failure,
         };
     }
@@ -221,16 +229,16 @@ fn admit(
 ) -> Result<Principal> {
     let (json, now) = (&claims.json, now_us(&node.clock) as f64 / 1e6);
     let (Some(expires), Some(_)) = (json["exp"].as_f64(), claims.subject()) else {
-        return Err(refused("The token needs valid claims exp and sub."));
+        return Err(refused(MISSING_CLAIMS));
     };
     if expires <= now {
-        return Err(refused("The token has expired."));
+        return Err(refused(EXPIRED));
     }
     if json.get("nbf").is_some_and(|from| {
         from.as_f64()
             .is_none_or(|from| from > now + CLOCK_SKEW_SECONDS)
     }) {
-        return Err(refused("The token is not valid yet."));
+        return Err(refused(NOT_YET_VALID));
     }
     let mut listed = provider
         .roles

@@ -628,7 +628,10 @@ impl Admitted {
     /// Returns the current catalog entry of the logged-in role. Fails with 28000 if the login is no longer valid.
     pub fn current_role(&self, node: &Node) -> Result<Arc<Role>> {
         self.principal.check(node)?;
-        let is_end_user = matches!(self.principal.basis(), Some(Basis::Provider(..)));
+        let is_end_user = matches!(
+            self.principal.basis(),
+            Some(Basis::Provider(..) | Basis::Anonymous)
+        );
         let role = match &self.token {
             _ if is_end_user => node.catalogs.shared().role_by_id(self.role.id),
             Some(hash) => {

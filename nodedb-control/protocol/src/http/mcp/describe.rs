@@ -15,8 +15,8 @@ use serde_json::{Value as Json, json};
 use super::graphs;
 use super::rows::objects;
 use super::search::Rankings;
-use super::visible::{Visible, no_table};
 use crate::client_schema::ClientSchema;
+use crate::http::visible::{Visible, no_table};
 
 /// The SQL query that lists the tables and views of which the role may read at least one column.
 const TABLES: &str = "\

@@ -7,7 +7,7 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::{RelationName, Result};
 use serde_json::{Value as Json, json};
 
-use super::visible::Visible;
+use crate::http::visible::Visible;
 
 /// Describes the wanted graphs. With `table`, only those that read this table.
 pub(super) fn describe(

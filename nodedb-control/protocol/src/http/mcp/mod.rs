@@ -11,7 +11,6 @@ mod message;
 mod rows;
 mod search;
 mod tools;
-mod visible;
 
 use std::rc::Rc;
 

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use super::rows::{self, invalid};
-use super::visible::{Visible, no_table};
+use crate::http::visible::{Visible, no_table};
 
 pub(super) const LIMIT_DEFAULT: usize = 10;
 pub(super) const LIMIT_MAX: usize = 1000;

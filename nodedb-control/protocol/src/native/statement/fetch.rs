@@ -19,6 +19,7 @@ use sqlparser::ast::{
 };
 
 use super::{Builder, Native, Template, binary, broken, name};
+use crate::foreign_key;
 
 static ROWS: Template = LazyLock::new(|| {
     sql!(r#"SELECT ARRAY(SELECT pg_catalog.ndb_native_row("fetched row") FROM (SELECT 1) AS "fetched row")"#)
@@ -62,8 +63,8 @@ fn foreign_key<'c>(
     let is_named = |key: &Reference, via: &str| {
         key.name == via || key.columns.iter().any(|at| from.columns[*at].name == via)
     };
-    let keys = from.references.iter();
-    let mut keys = keys.filter(|key| key.to == to.id && via.is_none_or(|via| is_named(key, via)));
+    let keys = foreign_key::between(from, to);
+    let mut keys = keys.filter(|key| via.is_none_or(|via| is_named(key, via)));
     let (from, to) = (&from.name, &to.name);
     match (keys.next(), keys.next()) {
         (Some(key), None) => Ok(key),
@@ -87,17 +88,17 @@ fn links(
     depth: u32,
 ) -> Result<Vec<Expr>> {
     let via = relation.via.as_deref();
-    let (own_columns, above_columns) = if relation.is_many {
-        foreign_key(own, above, via).map(|key| (&key.columns, &key.to_columns))?
+    let key = if relation.is_many {
+        foreign_key(own, above, via)?
     } else {
-        foreign_key(above, own, via).map(|key| (&key.to_columns, &key.columns))?
+        foreign_key(above, own, via)?
     };
     let column = |table: &Collection, depth, at: usize| {
         Expr::CompoundIdentifier(vec![name(&alias_at(depth)), name(&table.columns[at].name)])
     };
-    let pairs = own_columns.iter().zip(above_columns);
-    let equal = |(a, b): (&usize, &usize)| {
-        let (a, b) = (column(own, depth, *a), column(above, depth - 1, *b));
+    let pairs = foreign_key::pairs(key, relation.is_many);
+    let equal = |(a, b)| {
+        let (a, b) = (column(own, depth, a), column(above, depth - 1, b));
         binary(a, BinaryOperator::Eq, b)
     };
     Ok(pairs.map(equal).collect())

@@ -1,4 +1,4 @@
-//! Which relations and columns the tools tell a session about. The binder still checks every statement (S1).
+//! Which relations and columns MCP and the REST API tell a session about. The binder still checks every statement (S1).
 
 use std::sync::Arc;
 

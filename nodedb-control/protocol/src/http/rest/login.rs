@@ -1,0 +1,122 @@
+//! Who a REST request runs as. Its session is restricted whatever its credentials are (S4), and never a superuser's.
+
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, header};
+use nodedb_transaction::node::Node;
+use nodedb_transaction::node::activity::Origin;
+use nodedb_transaction::node::principal::{Basis, Principal, Restricted};
+use nodedb_types::role::{Right, Role};
+use nodedb_types::{Failure, SqlState};
+use serde_json::json;
+
+use super::Settings;
+use super::error::Error;
+use crate::http::listener::Certified;
+use crate::http::sessions;
+use crate::listener::jwt;
+use crate::login::{Admitted, Credentials};
+
+const NO_ANONYMOUS_ROLE: &str = "Anonymous access is disabled";
+
+fn restricted(role: Arc<Role>, basis: Basis, claims: Option<String>) -> Principal {
+    let terms = Restricted {
+        restriction: Default::default(),
+        subject: None,
+        claims,
+        expires_us: i64::MAX,
+        basis,
+    };
+    Principal {
+        role,
+        restricted: Some(Arc::new(terms)),
+    }
+}
+
+/// Whether a request says nothing of who sends it.
+pub(in crate::http) fn is_anonymous(headers: &HeaderMap, certified: &Certified) -> bool {
+    let names = [header::AUTHORIZATION.as_str(), sessions::HEADER];
+    certified.0.is_none() && !names.iter().any(|name| headers.contains_key(*name))
+}
+
+/// Logs a client in as the anonymous role. Fails with 28000 if there is none, or if it is a superuser.
+pub(in crate::http) fn anonymous(
+    node: &Node,
+    settings: &Settings,
+    origin: Origin,
+) -> Result<Admitted, Failure> {
+    let name = settings.anonymous_role.as_deref();
+    let role = name.and_then(|name| node.catalogs.shared().role(name));
+    let role = role
+        .filter(|role| !role.has(Right::Superuser))
+        .ok_or_else(|| {
+            let failure = Failure::new(SqlState::InvalidAuthorization, NO_ANONYMOUS_ROLE);
+            match name {
+                Some(_) => failure.with_hint(
+                    "The role of --rest-anonymous-role must exist, and must not be a superuser.",
+                ),
+                None => failure,
+            }
+        })?;
+    let claims = format!("{{\"role\": {}}}", json!(*role.name));
+    let principal = restricted(role, Basis::Anonymous, Some(claims));
+    Ok(Admitted::new(principal, origin, None, None))
+}
+
+/// Restricts a login that is not restricted yet. Fails with 42501 for a superuser.
+pub(in crate::http) fn restrict(login: &mut Admitted) -> Result<(), Failure> {
+    let role = &login.principal.role;
+    if role.has(Right::Superuser) {
+        let message = "a superuser cannot use the REST API";
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message)
+            .with_hint("Send a token of another role, or add the header Run-As."));
+    }
+    if !login.principal.is_restricted() {
+        let basis = login.token.map_or(Basis::Login, Basis::Token);
+        login.principal = restricted(role.clone(), basis, None);
+    }
+    Ok(())
+}
+
+/// The error for a request whose login has failed. `authorization` is its header of that name.
+pub(super) fn refusal(failure: &Failure, authorization: Option<&[u8]>) -> Error {
+    let is_empty =
+        authorization.is_some_and(|own| own.trim_ascii().eq_ignore_ascii_case(b"bearer"));
+    let parts = match authorization.and_then(Credentials::read) {
+        Some(Credentials::Token(token))
+            if !token.starts_with(nodedb_types::access_token::PREFIX) =>
+        {
+            token.split('.').count()
+        }
+        _ => 3,
+    };
+    let invalid = |message: &str| ("PGRST301", message.to_owned(), None);
+    let of_claims = |message: &str| ("PGRST303", message.to_owned(), None);
+    let (code, message, details) = match failure.detail() {
+        _ if failure.message() == NO_ANONYMOUS_ROLE => {
+            return Error::new(401, "PGRST302", NO_ANONYMOUS_ROLE)
+                .with_hint(failure.hint().map(str::to_owned));
+        }
+        _ if is_empty => invalid("Empty JWT is sent in Authorization header"),
+        _ if parts != 3 => invalid(&format!("Expected 3 parts in JWT; got {parts}")),
+        Some(jwt::MALFORMED) => invalid("JWT cryptographic operation failed"),
+        Some(jwt::WRONG_KEY) => (
+            "PGRST301",
+            "No suitable key or wrong key type".to_owned(),
+            Some("None of the keys was able to decode the JWT"),
+        ),
+        Some(jwt::EXPIRED) => of_claims("JWT expired"),
+        Some(jwt::NOT_YET_VALID) => of_claims("JWT not yet valid"),
+        Some(jwt::NO_PROVIDER) => of_claims("JWT not in audience"),
+        details @ Some(jwt::MISSING_CLAIMS) => {
+            ("PGRST303", "Parsing claims failed".to_owned(), details)
+        }
+        details => ("PGRST301", failure.message().to_owned(), details),
+    };
+    let challenge = format!(
+        "Bearer error=\"invalid_token\", error_description={}",
+        json!(message)
+    );
+    let error = Error::new(401, code, message).with_details(details);
+    error.with_header(header::WWW_AUTHENTICATE, &challenge)
+}
