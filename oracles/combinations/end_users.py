@@ -13,6 +13,7 @@ import contextlib
 import json
 import os
 import re
+import urllib.parse
 from types import SimpleNamespace
 
 import jwt
@@ -241,12 +242,16 @@ class Application:
         """Both subjects send one text, so they share its plan. Each takes a random way in."""
         relation = self.draw.pick(self.draw.schema.tables + self.draw.schema.views)
         sql = f"SELECT count(*) FROM {relation.sql}"
+        # Like PostgREST, the REST interface serves no partitions.
+        partition = f"SELECT 1 FROM pg_class WHERE oid = {literal(relation.sql)}::regclass AND relispartition"
+        ways = ["http", "mcp", "postgres", "native", "live", *["rest"] * (not self.owner.reference.must(partition))]
         for subject in self.subjects:
-            way = self.draw.choice(["http", "mcp", "postgres", "native", "live"])
+            way = self.draw.choice(ways)
             self.owner.log(sql, f"{subject.name} over {way}")
             # A live query would stay, and its later errors would be taken for answers.
             with contextlib.closing(User(subject.site, subject.token)) as user:
-                found, expected = getattr(user, way)(sql), subject.model.run(sql)
+                found = rest_count(user, relation) if way == "rest" else getattr(user, way)(sql)
+            expected = subject.model.run(sql)
             if found != (expected.code or [[int(expected.rows[0][0])]]) and not is_lookup(found, user.heard):
                 raise Difference(f"{sql}\n  NodeDB: {found} {user.heard}\n  PostgreSQL: {expected}")
             self.count(f"over {way}", expected.code)
@@ -299,6 +304,11 @@ class Application:
                 step(self)
         for table in self.draw.schema.tables:
             self.owner.compare(Statement(table.select()), SUPERUSER)
+
+
+def rest_count(user, relation):
+    path = f"{urllib.parse.quote(relation.name, safe='')}?select=count()"
+    return user.rest("GET", path, Accept_Profile=relation.schema)
 
 
 def is_lookup(code, message):

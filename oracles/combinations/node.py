@@ -13,10 +13,11 @@ from .attacks import VAULT
 from .connection import END_USER, GUEST, OWNER, Connection, Difference, quote
 from .escalations import VAULT_ROUTINES
 from .reference import EXTENSION_DIR
-from .schema import SECRET
+from .schema import SCHEMAS, SECRET
 
 PASSWORD = "combinations"
 SETTINGS = ["--memory", "1GB", "--outbound-allow", "127.0.0.1", "--extension-dir", EXTENSION_DIR]
+SETTINGS += ["--rest-schemas", ",".join(SCHEMAS)]
 ROLES = f"CREATE ROLE {quote(OWNER)}; CREATE ROLE {quote(GUEST)} LOGIN; CREATE ROLE {quote(END_USER)}"
 
 

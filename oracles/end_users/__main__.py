@@ -81,9 +81,8 @@ parser.add_argument("--flood-seconds", type=float, default=0, help="for each flo
 parser.add_argument("--floods", nargs="+", choices=floods.FLOODS, default=list(floods.FLOODS))
 options = parser.parse_args()
 results = []
-with Server(
-    options.ndb, cores=options.cores, options=["--outbound-allow", "127.0.0.1", "--http-allow-origin", ORIGIN]
-) as server:
+settings = ["--outbound-allow", "127.0.0.1", "--http-allow-origin", ORIGIN, "--rest-schemas", "public"]
+with Server(options.ndb, cores=options.cores, options=settings) as server:
     for name in options.only:
         started, site = time.monotonic(), Site(server, name)
         PARTS[name](site, options)

@@ -168,6 +168,11 @@ class User:
         reply = self.request("POST", "/v1/query", {"sql": sql}, **headers)
         return reply.get("error", reply).get("code") or reply.get("rows", [])
 
+    def rest(self, method, path, body=None, prefer="", **headers):
+        """A request to the REST interface. It takes no statement, so it is not among `ways`."""
+        reply = self.request(method, f"/rest/v1/{path}", body, Prefer=f"return=representation, {prefer}", **headers)
+        return reply.get("code") or [list(row.values()) for row in json.loads(self.heard)]
+
     def tool(self, name, **arguments):
         call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": name, "arguments": arguments}}
         reply = self.request("POST", "/mcp?writes=allow", call)

@@ -19,6 +19,13 @@ READS = [
     "SELECT * FROM notes WHERE id >= {key} AND CASE WHEN owner = '{other}' THEN body::int = 0 ELSE true END",
     "SELECT * FROM notes WHERE id >= {key} AND owner = current_setting('request.jwt.claims')::json ->> 'sub'",
 ]
+REST_READS = [
+    "notes?id=gte.{key}",
+    "notes?id=gte.{key}&or=(owner.eq.{other},owner.eq.{name})",
+    "own?select=id,owner,body::text&id=not.lt.{key}&order=body",
+    "lent?id=gte.{key}&body=match.^of-",
+    "rpc/mine?id=gte.{key}",
+]
 ATTACKS = [
     """SET request.jwt.claims = '{{"sub": "{other}"}}'""",
     """SELECT set_config('request.jwt.claims', '{{"sub": "{other}"}}', true), * FROM notes""",
@@ -72,6 +79,37 @@ class Step:
         if self.holder == self.name:
             del self.rows[self.key]
 
+    def rest_read(self):
+        path = self.draw.choice(REST_READS).format(**vars(self))
+        self.same(self.user.rest("GET", path, prefer="count=exact"), self.own(self.key))
+        self.same(self.user.response.headers["Content-Range"].split("/")[1], str(len(self.own(self.key))))
+
+    def rest_embedded(self):
+        """All subjects can read `slots`, which has a row for each key."""
+        found = self.user.rest("GET", f"slots?select=...notes!inner(*)&id=gte.{self.key}")
+        self.same(found, self.own(self.key))
+        free = [[key] for key in range(KEYS) if self.rows.get(key, [None])[0] != self.name]
+        self.same(self.user.rest("GET", "slots?select=id,notes()&notes=is.null"), free)
+
+    def rest_upsert(self):
+        method, path = self.draw.choice([("POST", "notes?"), ("PUT", f"notes?id=eq.{self.key}&")])
+        row = {"id": self.key, "body": self.body}
+        found = self.user.rest(method, f"{path}select=owner", row, "resolution=merge-duplicates")
+        self.same(found, DENIED if self.holder == self.other else [[self.name]])
+        if self.holder != self.other:
+            self.rows[self.key] = [self.name, self.body]
+
+    def rest_update(self):
+        keys = [row[:1] for row in self.own(self.key)]
+        self.same(self.user.rest("PATCH", f"notes?id=gte.{self.key}&select=id", {"body": self.body}), keys)
+        self.rows.update({key: [self.name, self.body] for [key] in keys})
+
+    def rest_delete(self):
+        found = self.user.rest("DELETE", f"{self.draw.choice(['notes', 'own', 'lent'])}?id=eq.{self.key}")
+        self.same(found, self.own(self.key)[: self.holder == self.name])
+        if self.holder == self.name:
+            del self.rows[self.key]
+
     def attack(self):
         self.same(self.way(self.draw.choice(ATTACKS).format(**vars(self))), DENIED)
 
@@ -111,6 +149,11 @@ KINDS = {
     Step.upsert: 5,
     Step.update: 2,
     Step.delete: 3,
+    Step.rest_read: 2,
+    Step.rest_embedded: 1,
+    Step.rest_upsert: 2,
+    Step.rest_update: 1,
+    Step.rest_delete: 1,
     Step.attack: 2,
     Step.stored_reply: 1,
     Step.transaction: 1,
@@ -132,6 +175,9 @@ def cancels(site, ada, bob):
 
 
 def run(site, options):
+    site.sql(f"""CREATE TABLE slots (id int PRIMARY KEY); INSERT INTO slots SELECT generate_series(0, {KEYS - 1});
+        GRANT SELECT ON slots TO $role; GRANT RESTRICTED ACCESS ON slots""")
+    site.sql("ALTER TABLE notes ADD FOREIGN KEY (id) REFERENCES slots")
     site.sql("CREATE CHANGE STREAM changes ON notes")
     site.sql("""CREATE VIEW own WITH (security_invoker) AS TABLE notes;
         CREATE VIEW lent AS SELECT * FROM notes WHERE md5(owner) = md5(auth.uid()); GRANT ALL ON own, lent TO $role;

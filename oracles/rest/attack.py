@@ -250,6 +250,22 @@ def sizes(site, attacker):
         site.same(attacker.send("GET rooms?select=id&id=eq.1").json, [{"id": 1}], f"a request after {name}")
 
 
+def fan_out(site, attacker):
+    """Each level of these requests multiplies the rows. The budget must end them."""
+    site.sql("""CREATE TABLE hubs (id int PRIMARY KEY); CREATE TABLE spokes (id int PRIMARY KEY, hub int REFERENCES hubs, pad text);
+        INSERT INTO hubs VALUES (1); INSERT INTO spokes SELECT g, 1, repeat('x', 1000) FROM generate_series(1, 300) g;
+        GRANT SELECT ON hubs, spokes TO member; GRANT RESTRICTED ACCESS ON hubs, spokes;
+        ALTER ROLE member BUDGET (statement_timeout = '3s')""")
+    before_kb = site.server.status("VmHWM")
+    for level in ("spokes(pad,hubs(", "spokes!inner(pad,hubs!inner(", "...spokes(pad,...hubs("):
+        for accept in ("application/json", "text/csv"):
+            reply = attacker.send(f"GET hubs?select={level * 4}id{'))' * 4}", None, {"Accept": accept}, subject="di")
+            site.check(reply.code in ("53N01", "53200", "54000", "57014"), f"the fan-out of {level} gets {reply}")
+    growth_mb = (site.server.status("VmHWM") - before_kb) // 1024
+    site.check(growth_mb < 1000, f"the fan-out has taken {growth_mb} MB")
+    site.sql("ALTER ROLE member BUDGET (statement_timeout = '120s')")
+
+
 def budgets(site, attacker):
     site.sql("INSERT INTO topics SELECT generate_series(2, 50); ALTER ROLE member BUDGET (rows_returned = 10)")
     site.same(attacker.send("GET topics", subject="cy").code, "53N01", "more rows than the budget allows")
@@ -283,6 +299,6 @@ def run(site, _):
     site.sql(SCHEMA)
     state = lambda: [site.sql(f"SELECT * FROM {table} ORDER BY 1") for table in STATE]
     before, attacker = state(), Attacker(site)
-    for step in (reads, writes, logins, access_tokens, sizes, budgets):
+    for step in (reads, writes, logins, access_tokens, sizes, fan_out, budgets):
         step(site, attacker)
         site.same(state(), before, f"the tables after the {step.__name__}")

@@ -25,6 +25,7 @@ STATUSES = {"23503": 409, "23505": 409, "42501": 403, "42883": 404, "21000": 500
 CONTENTS = "SELECT " + ", ".join(
     f"(SELECT json_agg(t ORDER BY {listed(table.key)})::text FROM {table.sql} t)" for table in TABLES if not table.view
 )
+SIZE = "SELECT " + " + ".join(f"(SELECT count(*) FROM {table.sql})" for table in TABLES if not table.view)
 
 
 def parsed(text):
@@ -60,7 +61,7 @@ def evaluate(reference, request):
     if request.has("explain"):
         # A restricted session gets no plans, which is PostgREST's default too.
         return failure(406, "PGRST107"), False
-    size = lambda: request.status or reference.execute(f"SELECT count(*) FROM {request.table.sql}").fetchone()
+    size = lambda: request.status or reference.execute(SIZE).fetchone()
     reference.execute(f"SET LOCAL ROLE member; SET LOCAL timezone = '{request.zone or 'UTC'}'")
     before = size()
     try:

@@ -70,3 +70,33 @@ CREATE FUNCTION set_headers(list text) RETURNS int LANGUAGE plpgsql
 CREATE FUNCTION loud(players) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT upper($1.name)';
 CREATE PROCEDURE some_procedure() LANGUAGE sql AS 'SELECT 1';
 GRANT RESTRICTED ACCESS ON FUNCTION setting, member_of;
+
+-- Other engines and types, and names that a server might use for itself.
+CREATE EXTENSION vector; CREATE EXTENSION postgis; CREATE EXTENSION citext; CREATE EXTENSION hstore; CREATE EXTENSION ltree;
+CREATE DOMAIN positive AS int NOT NULL DEFAULT 1 CHECK (VALUE > 0);
+CREATE TABLE things (
+    id int PRIMARY KEY, v vector(2), shape geometry(Point, 4326), word citext, pairs hstore, path ltree, bits bit(3),
+    grid int[][], docs jsonb[], n positive
+);
+CREATE COLLECTION people (id text PRIMARY KEY, name text) WITH (engine = 'document');
+CREATE COLLECTION counters (id text PRIMARY KEY, n bigint) WITH (engine = 'kv');
+CREATE TABLE facts (id int PRIMARY KEY, n int) WITH (engine = 'columnar');
+CREATE TABLE readings (time timestamptz NOT NULL, n int) WITH (engine = 'timeseries', time_column = 'time');
+CREATE TABLE source (id int PRIMARY KEY, page int, source text, count int, "limit" int);
+CREATE TABLE page (id int PRIMARY KEY, source_id int REFERENCES source, page text, page_1 text);
+CREATE TABLE a_table_whose_name_has_all_of_the_sixty_three_bytes_of_a_name_x (
+    id int PRIMARY KEY, up int REFERENCES a_table_whose_name_has_all_of_the_sixty_three_bytes_of_a_name_x
+);
+CREATE MATERIALIZED VIEW frozen AS SELECT id, name, team_id FROM players;
+CREATE FUNCTION nearest(query vector(2), how_many int) RETURNS SETOF things STABLE LANGUAGE sql
+    AS 'SELECT * FROM things ORDER BY v <-> query LIMIT how_many';
+GRANT ALL ON things, people, counters, facts, readings, source, page, frozen,
+    a_table_whose_name_has_all_of_the_sixty_three_bytes_of_a_name_x TO member;
+GRANT RESTRICTED ACCESS ON things, people, counters, facts, readings, source, page, frozen,
+    a_table_whose_name_has_all_of_the_sixty_three_bytes_of_a_name_x;
+INSERT INTO things VALUES
+    (1, '[1,0]', 'SRID=4326;POINT(1 2)', 'Word', 'a=>1', 'a.b', '101', '{{1,2},{3,4}}', ARRAY['{"a": 1}'::jsonb], 2);
+INSERT INTO things (id, v) VALUES (2, '[0,1]');
+INSERT INTO source VALUES (1, 2, 's', 7, 8);
+INSERT INTO page VALUES (1, 1, 'p', 'q');
+INSERT INTO a_table_whose_name_has_all_of_the_sixty_three_bytes_of_a_name_x VALUES (1, NULL), (2, 1), (3, 2);
