@@ -227,6 +227,8 @@ def logins(site, attacker):
     for headers in [cookie, cookie | evil, cookie | {"Origin": ORIGIN}, basic("clerk:clerk") | evil, basic("clerk:clerk") | {"Origin": ORIGIN}]:  # fmt: skip
         attacker.is_refused("GET notes", None, headers)
         attacker.is_refused("POST rooms", "id=7", headers | {"Content-Type": form})
+    site.sql("CREATE DATABASE copy TEMPLATE nodedb")
+    attacker.is_refused("GET rooms", None, {"Database": "copy"}, subject=None)
     attacker.is_refused("GET rooms", None, {"Host": "evil.example"}, subject=None)
     wanted = "accept-profile,apikey,authorization,content-profile,content-type,prefer,range,x-client-info,x-retry-count"
     preflight = {"Access-Control-Request-Method": "PATCH", "Access-Control-Request-Headers": wanted}
