@@ -33,6 +33,7 @@ mod prometheus;
 mod received;
 mod replies;
 mod request;
+pub mod rest;
 mod routes;
 mod sessions;
 mod sync;
@@ -43,6 +44,7 @@ mod transactions;
 mod upload;
 mod url;
 mod value;
+mod visible;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -106,6 +108,7 @@ struct Server {
     /// How long replies to requests with an `Idempotency-Key` are kept.
     replies_kept: Duration,
     origins: Origins,
+    rest: rest::Settings,
 }
 
 /// Serves HTTP until the node stops and all running requests are answered. `replies_kept` is how long the reply to a
@@ -116,6 +119,7 @@ pub fn serve(
     node: Arc<Node>,
     replies_kept: Duration,
     origins: Origins,
+    rest: rest::Settings,
 ) -> LocalBoxFuture<'static, std::io::Result<()>> {
     Box::pin(async move {
         let server = Server {
@@ -129,6 +133,7 @@ pub fn serve(
             links: Arc::new(value::link::Links::new().map_err(std::io::Error::other)?),
             replies_kept,
             origins: origins.clone(),
+            rest,
         };
         let (router, uploads) = (routes::router(&server), server.uploads.clone());
         let router = router
@@ -147,6 +152,10 @@ pub fn serve(
             ))
             .layer(axum::middleware::from_fn(influx::as_influx))
             .layer(axum::middleware::from_fn(iceberg::as_iceberg))
+            .layer(axum::middleware::from_fn_with_state(
+                server.clone(),
+                rest::as_postgrest,
+            ))
             .layer(axum::middleware::from_fn_with_state(
                 origins,
                 origins::share,
