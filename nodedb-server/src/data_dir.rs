@@ -497,6 +497,17 @@ pub(crate) fn encode_manifest(manifest: &Manifest) -> Result<String> {
     Ok(text)
 }
 
+/// Returns a number that a file keeps, and that its copies lack: the time of its creation, or else its inode.
+pub(crate) fn birth(path: &Path) -> Result<u64> {
+    let found = path.metadata().map_err(|e| io("cannot read", path, &e))?;
+    // Not every file system has this time, and some number their inodes at each mount.
+    let created = found.created().ok();
+    let created = created.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
+    let created_ns = created.map(|at| at.as_nanos() as u64);
+    let inode = std::os::unix::fs::MetadataExt::ino(&found);
+    Ok(created_ns.filter(|ns| *ns > 0).unwrap_or(inode))
+}
+
 /// Writes a manifest, and returns its text.
 pub(crate) fn write_manifest(dir: &Path, manifest: &Manifest) -> Result<String> {
     let text = encode_manifest(manifest)?;

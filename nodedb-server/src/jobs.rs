@@ -23,6 +23,7 @@ use nodedb_services::schedule::ScheduleJob;
 use nodedb_services::subscriber::Subscribers;
 use nodedb_services::supervisor::job::Consumers;
 use nodedb_services::sync::cleanup::SyncCleanup;
+use nodedb_services::sync::peer::Peers;
 use nodedb_services::sync::subscription::Subscriptions;
 use nodedb_services::topic::retention::TopicRetention;
 use nodedb_transaction::background::{
@@ -119,6 +120,11 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "subscriptions",
             Cadence::pausing(SECOND),
             HeldAfterRestore::new(Box::new(Subscriptions)),
+        ),
+        (
+            "peers",
+            Cadence::pausing(SECOND),
+            HeldAfterRestore::new(Box::new(Peers)),
         ),
         (
             "subscribers",

@@ -1,15 +1,13 @@
 //! Gives the ledger of file sets what only the host knows.
 
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use nodedb_bridge::clock::Snapshots;
 use nodedb_transaction::node::ledger::Setup;
 use nodedb_types::Result;
 
 use crate::config::Config;
-use crate::data_dir::{DataDir, io};
+use crate::data_dir::{DataDir, birth};
 
 /// Returns the id under which a node writes folders in tablespaces. It deletes no others (O4).
 ///
@@ -22,12 +20,7 @@ fn writer_id(data_dir: &DataDir, is_replica: bool) -> Result<u64> {
     let place = if is_replica {
         nodedb_cluster::admin::cluster_id(path, data_dir.data_key())?
     } else {
-        let found = path.metadata().map_err(|e| io("cannot read", path, &e))?;
-        // Not every file system has this time, and some number their inodes at each mount.
-        let created = found.created().ok();
-        let created = created.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        let created_ns = created.map(|at| at.as_nanos() as u64);
-        created_ns.filter(|ns| *ns > 0).unwrap_or(found.ino())
+        birth(path)?
     };
     Ok(data_dir.manifest.database_id()? ^ place.wrapping_mul(MIXER))
 }

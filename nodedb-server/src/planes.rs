@@ -296,6 +296,12 @@ impl Planes {
         // Only this function sets them.
         let _ = node.streams.set(Arc::new(events.streams()));
         let _ = node.live.router.set(Arc::new(events.router()));
+        let origin = nodedb_transaction::node::sync::Origin {
+            directory: source.database
+                ^ crate::data_dir::birth(&self.data_dir.path.join("manifest"))?,
+            history: id.0,
+        };
+        let _ = node.sync.origin.set(origin);
         if self.data_dir.manifest.restored {
             node.sessions.consumers.held.hold(source.database);
         }

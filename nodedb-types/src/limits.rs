@@ -724,6 +724,14 @@ pub const SYNC_REPLY_BYTES_MAX: usize = 1 << 30;
 /// wait is short so that, in a deadlock with a client's transaction, the subscription gives up first.
 pub const SYNC_LOCK_WAIT_MS: u64 = 50;
 
+/// How long the merge of a peer's rows waits for a lock, in milliseconds. It then rolls back and begins again. The wait is
+/// shorter than the default `deadlock_timeout`, so that in a deadlock the merge gives up before a client does.
+pub const PEER_LOCK_WAIT_MS: u64 = 250;
+
+/// The maximum number of changed rows per table that a peer's pull reads by key. If more rows have changed, both nodes
+/// read the whole table and compare its digests.
+pub const PEER_KEYS_MAX: usize = 32_768;
+
 /// The maximum size in bytes of an extension's script. The script is parsed as a whole before it runs.
 pub const EXTENSION_SCRIPT_BYTES_MAX: u64 = 16 << 20;
 

@@ -1,14 +1,61 @@
-//! The options of synced tables. They come last, so that the load writes no stamps.
+//! The options of synced tables, and peers. They come last, so that the load writes no stamps.
 //!
 //! Stamps, conflicts and subscriptions are the state of one database, and are left out.
 
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Gap, Object, Script, ask, literal};
+use super::item::Kind;
+use super::{Dump, Gap, Object, Script, ask, literal, quoted};
 
-const TABLES: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(table_name), retention, counters \
+const TABLES: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(table_name), retention, counters, peers \
      FROM pg_catalog.ndb_synced_tables ORDER BY 1";
+/// Only a superuser sees any.
+const PEERS: &str = "SELECT p.name, connection, key, address, database, enabled \
+     FROM pg_catalog.ndb_peers p LEFT JOIN pg_catalog.ndb_peer_secrets s ON s.name = p.name ORDER BY 1";
+const PEER_TABLES: &str = "SELECT peer, quote_ident(schema_name) || '.' || quote_ident(table_name) \
+     FROM pg_catalog.ndb_peer_tables ORDER BY 1, 2";
+
+/// A peer gets its tables last, so that one which is disabled never pulls.
+async fn write_peers(client: &Client, out: &mut Script) -> Result<()> {
+    let tables = ask(client, PEER_TABLES).await?;
+    for peer in ask(client, PEERS).await? {
+        let object = Object::new("PEER", &quoted(peer.text(0)));
+        let target = match peer.field(2) {
+            None => format!("CONNECTION {}", literal(peer.text(1))),
+            Some(key) => {
+                let address = peer
+                    .field(3)
+                    .map(|own| format!(" ADDRESS {}", literal(own)));
+                let database = peer
+                    .field(4)
+                    .map(|own| format!(" DATABASE {}", quoted(own)));
+                let clauses = String::from_iter(address.into_iter().chain(database));
+                format!("KEY {}{clauses}", literal(key))
+            }
+        };
+        out.define(
+            Gap::Before,
+            object.created(Kind::Peer, &target).compared_by(&target),
+        )?;
+        if peer.text(5) == "f" {
+            out.define(
+                Gap::None,
+                object.property(Kind::Setting, "STATE", ["DISABLE", "ENABLE"]),
+            )?;
+        }
+        for table in tables.iter().filter(|own| own.text(0) == peer.text(0)) {
+            let what = format!("TABLE {}", table.text(1));
+            let item = object.property(
+                Kind::Peer,
+                &what,
+                [&format!("ADD {what}"), &format!("DROP {what}")],
+            );
+            out.define(Gap::None, item.named(&object.name).needing(table.text(1)))?;
+        }
+    }
+    Ok(())
+}
 
 pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
     let mut out: Script = Script::default();
@@ -33,8 +80,14 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
             .field(2)
             .map(|list| format!(", sync_counters = {}", literal(list)));
         let counters = counters.unwrap_or_default();
-        let options = format!("sync = true, sync_retention = {retention}{counters}");
+        let mode = if table.text(3) == "t" {
+            "'peers'"
+        } else {
+            "true"
+        };
+        let options = format!("sync = {mode}, sync_retention = {retention}{counters}");
         out.set_options(Gap::After, &Object::new("TABLE", name), &options)?;
     }
+    write_peers(client, &mut out).await?;
     Ok(out)
 }

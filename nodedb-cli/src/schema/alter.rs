@@ -45,7 +45,9 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
         }
         Kind::Extension => vec![by(format!("ALTER EXTENSION {name} SET SCHEMA {body}"))],
         Kind::Sequence => vec![by(format!("ALTER SEQUENCE {name} {body}"))],
-        Kind::Webhook | Kind::AuthProvider => vec![by(format!("ALTER {} {body}", new.key))],
+        Kind::Webhook | Kind::AuthProvider | Kind::Peer => {
+            vec![by(format!("ALTER {} {body}", new.key))]
+        }
         Kind::Model => {
             let resets = old.body.contains("send_dimensions") && !body.contains("send_dimensions");
             let reset = if resets {

@@ -49,6 +49,7 @@ mod mcp;
 mod memory;
 mod monitoring;
 mod parquet_limits;
+mod peers;
 mod replies;
 mod resp;
 mod restored;

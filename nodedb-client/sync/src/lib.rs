@@ -11,6 +11,7 @@
 //! | [`merge`] | the server | the stamps of a row, and what a change does to it |
 //! | [`ledger`] | the server | which transactions of a replica are done |
 //! | [`replica`] | a client | the copy, the pending changes, and the records that its host stores |
+//! | [`peer`] | each peer | sync without a server: the state of a row, its merge, and the messages |
 //!
 //! Times are microseconds since 1970. Every number of the protocol is at most [`NUMBER_MAX`].
 
@@ -18,6 +19,7 @@ pub mod digest;
 pub mod ledger;
 pub mod merge;
 pub mod message;
+pub mod peer;
 pub mod replica;
 #[cfg(test)]
 mod tests;

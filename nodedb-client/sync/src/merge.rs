@@ -51,6 +51,13 @@ pub struct Stamps {
     /// The last write of each field. No field is in two of them.
     #[serde(rename = "w")]
     writes: Vec<(Vec<Field>, Stamp)>,
+    /// What peers compare. It is empty unless the table has `sync = 'peers'`.
+    #[serde(
+        rename = "p",
+        default,
+        skip_serializing_if = "crate::peer::Stamps::is_empty"
+    )]
+    pub peers: crate::peer::Stamps,
 }
 
 /// Whether a column value that a sync replica has pushed conflicts with the stored value, and if so, which one wins.

@@ -321,6 +321,7 @@ fn finish<'a>(
         Box::pin(iceberg::option::check_statement(ddl, before, stop)).await?;
         Box::pin(stream_history::record_leaves(ddl)).await?;
         Box::pin(object::publication::after_statement(ddl, before, stop)).await?;
+        Box::pin(crate::table::peers::after_statement(ddl, before, stop)).await?;
         Box::pin(ddl.lock_changed(stop)).await?;
         Box::pin(object::hold_used(ddl, before, stop)).await?;
         Box::pin(replication_history::after_statement(ddl, before)).await

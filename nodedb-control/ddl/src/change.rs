@@ -490,6 +490,7 @@ pub(super) async fn admit_index(
         named => named?,
     }
     key_value::check_constraints(collection, [index].into_iter())?;
+    super::table::peers::check_index(collection, index)?;
     Ok(None)
 }
 

@@ -9,13 +9,13 @@ use nodedb_sql::sql;
 use nodedb_sql::statement::subscription::{Action, SubscribedTable, SubscriptionStatement};
 use nodedb_sql::stored::stored_expression;
 use nodedb_sync::PULL_TABLES_MAX;
-use nodedb_transaction::catalog::sync::Endpoint;
 use nodedb_transaction::execute::nested::RunAs;
 use nodedb_types::properties::{Connection, Subscribed};
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
 use super::change::{DdlContext, Outcome, duplicate, missing};
 use super::stop::Stop;
+use super::table::sync::checked_url;
 use super::{locks, object};
 
 const KIND: &str = "subscription";
@@ -60,7 +60,7 @@ pub async fn run(
     };
     let connection = match (&statement.action, next_table(&[])) {
         (Action::Create { connection, tables }, _) => {
-            create(ddl, &name, checked(ddl, connection)?, tables, stop).await?;
+            create(ddl, &name, checked_url(ddl, connection)?, tables, stop).await?;
             return Ok(Outcome::Done);
         }
         (action, None) => {
@@ -71,7 +71,7 @@ pub async fn run(
                 *action == Action::Drop { if_exists: true },
             );
         }
-        (Action::Connect(connection), _) => Some(checked(ddl, connection)?),
+        (Action::Connect(connection), _) => Some(checked_url(ddl, connection)?),
         (Action::Enable(_) | Action::Drop { .. }, _) => None,
         _ => {
             let what = "this form of ALTER SUBSCRIPTION for a subscription of offline sync";
@@ -109,13 +109,6 @@ async fn reserve(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> {
         return Err(duplicate(SqlState::DuplicateObject, KIND, name));
     }
     Ok(())
-}
-
-fn checked(ddl: &DdlContext, text: &str) -> Result<Connection> {
-    let connection = Connection(text.to_owned());
-    let outbound = ddl.worker().node.sessions.consumers.outbound()?;
-    outbound.trusting_client(&Endpoint::parse(&connection)?.origin)?;
-    Ok(connection)
 }
 
 /// It does not connect, so that an application can define its tables while it is offline.

@@ -344,6 +344,7 @@ impl Session {
                     .all_collections()
                     .any(|table| table.properties.takes_part_in_sync()),
             ),
+            ("peers", catalog.all_peers().next().is_some()),
             ("auth providers", catalog.auth_providers().next().is_some()),
             (
                 "grants of restricted access",

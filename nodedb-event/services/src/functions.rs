@@ -114,6 +114,10 @@ pub(crate) async fn run_event_function(
                 _ => member.consume_stream(name(source)?, wait_ns).await?,
             }
         }
+        (F::PeerKey, []) => {
+            let key = session.worker().node.sync.peer_transport()?.key()?;
+            return Ok(Returned::Value(Value::Text(key.to_string())));
+        }
         (F::TemporaryFiles, [tablespace]) => {
             monitor::temporary_files(&session.worker().node, &session.who(), tablespace)?
         }
@@ -158,6 +162,9 @@ async fn list(
         EventFunction::BudgetUse => Ok(end_users::budget_use(&listing)),
         EventFunction::SyncedTables => Ok(sync::listing::synced_tables(&listing)),
         EventFunction::SyncConflicts => sync::listing::conflicts(&listing).await,
+        EventFunction::Peers => sync::peer::listing::peers(&listing),
+        EventFunction::PeerTables => Ok(sync::peer::listing::tables(&listing)),
+        EventFunction::PeerSecrets => Ok(sync::peer::listing::secrets(&listing)),
         EventFunction::Subscriptions => sync::listing::subscriptions(&listing).await,
         _ => Err(Failure::internal("a function met arguments of other types")),
     }

@@ -137,6 +137,8 @@ pub struct Synced {
     /// How long offline sync keeps its records of the table's deleted rows (tombstones) and merge conflicts, in
     /// seconds.
     pub retention_seconds: u64,
+    /// Whether the option is `sync = 'peers'`. Other nodes can then write the table too, and its tombstones never expire.
+    pub has_peers: bool,
 }
 
 /// Links a local table to the remote table that it replicates. All tables of one subscription have the same `id`,
@@ -169,6 +171,11 @@ impl TableProperties {
     /// server. Each write to such a table must give sync the row's old and new values.
     pub fn takes_part_in_sync(&self) -> bool {
         self.synced.is_some() || self.subscribed.is_some()
+    }
+
+    /// Whether the table has `sync = 'peers'`.
+    pub fn has_peers(&self) -> bool {
+        self.synced.as_ref().is_some_and(|own| own.has_peers)
     }
 }
 

@@ -134,6 +134,9 @@ fn check_copyable(template: &Snapshot) -> Result<()> {
             "copying a database with subscriptions",
         ));
     }
+    if template.all_peers().next().is_some() {
+        return Err(Failure::unsupported("copying a database with peers"));
+    }
     if template.all_collections().any(|table| table.is_cold()) {
         return Err(Failure::unsupported("copying a database with cold tables"));
     }

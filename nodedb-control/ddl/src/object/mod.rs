@@ -12,6 +12,7 @@ pub(super) mod literals;
 pub mod model;
 pub(super) mod named;
 pub(super) mod owned;
+pub(crate) mod peer;
 pub mod property_graph;
 pub(super) mod publication;
 mod recorded;
@@ -59,6 +60,7 @@ pub(super) async fn run(
             Box::pin(super::table::statistics::run(ddl, own, stop)).await
         }
         ObjectStatement::AlterExtension(own) => extension::alter(ddl, &own, stop).await,
+        ObjectStatement::Peer(own) => Box::pin(peer::run(ddl, own, stop)).await,
         ObjectStatement::DropAbsent(own) => drop_absent(&ddl.catalog(), &own),
     }
 }

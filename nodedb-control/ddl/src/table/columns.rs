@@ -654,6 +654,11 @@ async fn set_type(
     let column = &mut changed.columns[at];
     let (name, from) = (column.name.clone(), column.data_type);
     nodedb_query::check_column_type(&name, to)?;
+    // Peers would go on comparing the column, and the new values have no stamps.
+    if using.is_some() && from.name() == to.name() && collection.properties.has_peers() {
+        let failure = super::peers::refused(collection, "USING without a new type in");
+        return Err(failure.with_hint("Use UPDATE."));
+    }
     column.set_type(declared);
     let of_domain = || domain::collation_of(&ddl.catalog(), declared);
     column.collation = collation.map_or_else(of_domain, |name| {

@@ -56,7 +56,7 @@ pub(super) fn by_option(
             (is_no_lower(both.map(kept)), "the expired versions")
         }
         "sync" => (
-            old_sync.is_none() || new_sync.is_some(),
+            old_sync.is_none_or(|old| new_sync.is_some_and(|new| new.has_peers == old.has_peers)),
             "the state of sync",
         ),
         "sync_retention" => (

@@ -20,6 +20,7 @@ pub mod materialized;
 pub(crate) mod merged;
 pub mod options;
 pub mod partition;
+pub(crate) mod peers;
 pub mod period;
 pub mod preview;
 pub mod property;

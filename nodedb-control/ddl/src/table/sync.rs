@@ -3,16 +3,20 @@
 use nodedb_expr::array::is_array;
 use nodedb_sql::name::fold;
 use nodedb_transaction::catalog::Snapshot;
-use nodedb_transaction::catalog::sync::shared_columns;
+use nodedb_transaction::catalog::peer::CounterType;
+use nodedb_transaction::catalog::sync::{Endpoint, shared_columns};
 use nodedb_types::limits::SYNC_RETENTION_SECONDS;
-use nodedb_types::properties::Synced;
+use nodedb_types::properties::{Connection, Synced};
 use nodedb_types::schema::{Column, Identity};
 use nodedb_types::{Collection, DataType, Engine, Failure, Result, SqlState, Value, budget, text};
 
-use super::columns;
+use super::{columns, peers};
+use crate::change::DdlContext;
 
 /// The names of a table's sync options, in the order in which they are applied.
 pub(super) const OPTIONS: [&str; 3] = ["sync", "sync_counters", "sync_retention"];
+/// The value of `sync` for a table that peers write.
+const PEERS: &str = "peers";
 /// A longer retention is as good as an endless one, and its microseconds still fit.
 const RETENTION_SECONDS_MAX: i128 = 1 << 40;
 
@@ -22,11 +26,12 @@ fn invalid(message: String) -> Failure {
 
 fn is_on(value: &str) -> Result<bool> {
     match &*value.to_lowercase() {
-        "true" | "on" | "yes" | "1" => Ok(true),
+        "true" | "on" | "yes" | "1" | PEERS => Ok(true),
         "false" | "off" | "no" | "0" => Ok(false),
-        _ => Err(invalid(format!(
-            "invalid value for boolean option \"sync\": {value}"
-        ))),
+        _ => Err(
+            invalid(format!("invalid value for option \"sync\": {value}"))
+                .with_hint("Valid values are true, false and 'peers'."),
+        ),
     }
 }
 
@@ -60,11 +65,17 @@ pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>
     {
         match (&**name, value.as_deref(), &mut synced) {
             ("sync", Some(value), synced) if is_on(value)? => {
-                synced.get_or_insert(Synced {
+                let has_peers = value.eq_ignore_ascii_case(PEERS);
+                let own = synced.get_or_insert(Synced {
                     epoch: 0,
                     counters: Vec::new(),
                     retention_seconds: SYNC_RETENTION_SECONDS,
+                    has_peers,
                 });
+                // Stamps that peers compare would be wrong after a write that has not kept them.
+                if std::mem::replace(&mut own.has_peers, has_peers) != has_peers {
+                    own.epoch = 0;
+                }
             }
             ("sync", _, synced) => *synced = None,
             (_, None, None) => {}
@@ -82,11 +93,12 @@ pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>
     Ok(())
 }
 
-/// Marks a table's foreign keys as `NOT VALID` if a sync subscription fills the referencing or the referenced table. Rows
-/// pulled from the server are not checked against foreign keys. So neither the planner nor the loading of a dump may rely
+/// Marks a table's foreign keys as `NOT VALID` if a subscription or a peer writes the referencing or the referenced table.
+/// Pulled rows are not checked against foreign keys. So neither the planner nor the loading of a dump may rely
 /// on these keys (C1).
 pub(crate) fn invalidate_references(table: &mut Collection, catalog: &Snapshot) {
-    let is_replica = |table: &Collection| table.properties.subscribed.is_some();
+    let is_replica =
+        |table: &Collection| table.properties.subscribed.is_some() || table.properties.has_peers();
     let is_from_replica = is_replica(table);
     for key in &mut table.references {
         let to = catalog.collection_by_id(key.to);
@@ -146,9 +158,17 @@ pub(crate) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -> Result
             column.data_type,
             DataType::Int2 | DataType::Int4 | DataType::Int8
         );
-        if !is_integer || column.is_generated || table.key.contains(at) {
+        let (has_type, kind) = if own.has_peers {
+            (
+                CounterType::new(column.data_type).is_some(),
+                "bigint or numeric",
+            )
+        } else {
+            (is_integer, "integer")
+        };
+        if !has_type || column.is_generated || table.key.contains(at) {
             let what = format!(
-                "a counter that is not a plain integer column outside of the key (\"{}\")",
+                "a counter that is not a plain {kind} column outside of the key (\"{}\")",
                 column.name
             );
             return Err(Failure::unsupported(what));
@@ -203,16 +223,25 @@ pub(super) fn rewrite(old: &Collection, new: &mut Collection, keeps_rows: bool) 
     if keeps_rows && key(old) == key(new) {
         return Ok(());
     }
+    let what = if keeps_rows {
+        "changing the key of"
+    } else {
+        "TRUNCATE of"
+    };
+    if old.properties.has_peers() {
+        return Err(peers::refused(old, what));
+    }
     new.properties
         .synced
         .iter_mut()
         .for_each(|own| own.epoch = 0);
-    refuse_subscribed(
-        old,
-        if keeps_rows {
-            "changing the key of"
-        } else {
-            "TRUNCATE of"
-        },
-    )
+    refuse_subscribed(old, what)
+}
+
+/// Checks the URL of a subscription's server or of a peer. Fails with 22023 if it is malformed.
+pub(crate) fn checked_url(ddl: &DdlContext, text: &str) -> Result<Connection> {
+    let connection = Connection(text.to_owned());
+    let outbound = ddl.worker().node.sessions.consumers.outbound()?;
+    outbound.trusting_client(&Endpoint::parse(&connection)?.origin)?;
+    Ok(connection)
 }

@@ -43,6 +43,10 @@ pub enum EventFunction {
     PeekChanges,
     GetBinaryChanges,
     PeekBinaryChanges,
+    Peers,
+    PeerTables,
+    PeerSecrets,
+    PeerKey,
 }
 
 impl EventFunction {
@@ -68,7 +72,7 @@ const SLOT_READ: &str = "slot_name name, upto_lsn pg_lsn, upto_nchanges int4, op
 
 /// The name, the inputs, how many of them are required, and the columns of the result. The others default to NULL.
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 30] = [
+const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 34] = [
     ("ndb_stream", EventFunction::Stream, "stream text, since int8", 1, EVENT),
     ("ndb_stream_json", EventFunction::StreamJson, "stream text, since int8", 1, "commit_ts int8, key jsonb, event jsonb"),
     ("ndb_consume_stream", EventFunction::ConsumeStream, "stream text, group_name text, max_rows int8, wait interval", 2, EVENT),
@@ -94,7 +98,7 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 30] = [
     ("ndb_embeddings", EventFunction::Embeddings, "", 0,
         "schema_name text, table_name text, column_name text, source_column text, model text, consumer_id int8, \
          is_expression bool"),
-    ("ndb_synced_tables", EventFunction::SyncedTables, "", 0, "schema_name text, table_name text, counters text, retention interval"),
+    ("ndb_synced_tables", EventFunction::SyncedTables, "", 0, "schema_name text, table_name text, counters text, retention interval, peers bool"),
     ("ndb_sync_conflicts", EventFunction::SyncConflicts, "", 0,
         "schema_name text, table_name text, key jsonb, column_name text, value jsonb, reason text, replica text, \
          role_name text, written_at timestamptz, recorded_at timestamptz, detail text"),
@@ -121,6 +125,12 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 30] = [
     ("pg_logical_slot_peek_changes", EventFunction::PeekChanges, SLOT_READ, 3, "lsn pg_lsn, xid xid, data text"),
     ("pg_logical_slot_get_binary_changes", EventFunction::GetBinaryChanges, SLOT_READ, 3, "lsn pg_lsn, xid xid, data bytea"),
     ("pg_logical_slot_peek_binary_changes", EventFunction::PeekBinaryChanges, SLOT_READ, 3, "lsn pg_lsn, xid xid, data bytea"),
+    ("ndb_peers", EventFunction::Peers, "", 0,
+        "name text, tables text, url text, key text, address text, database text, enabled bool, path text, \
+         synced_at timestamptz, last_error text, rows_received int8, rows_merged int8, rows_sent int8"),
+    ("ndb_peer_tables", EventFunction::PeerTables, "", 0, "peer text, schema_name text, table_name text"),
+    ("ndb_peer_secrets", EventFunction::PeerSecrets, "", 0, "name text, connection text"),
+    ("ndb_peer_key", EventFunction::PeerKey, "", 0, ""),
 ];
 
 pub(super) fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {
@@ -155,7 +165,11 @@ static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
             source: name.to_owned(),
             form: Form::Quoted,
             parameters: all,
-            returns: Declared::Is(if outputs.is_empty() { VOID } else { RECORD }),
+            returns: Declared::Is(match function {
+                EventFunction::PeerKey => DataType::Text(None),
+                _ if outputs.is_empty() => VOID,
+                _ => RECORD,
+            }),
             returns_set: !outputs.is_empty() && !has_one_row,
             attributes: Attributes::default(),
             requires: Default::default(),
@@ -175,7 +189,7 @@ pub(super) fn routines() -> impl Iterator<Item = &'static Arc<Routine>> {
 pub fn is_listing(name: &str) -> bool {
     FUNCTIONS
         .iter()
-        .any(|row| row.0 == name && row.2.is_empty())
+        .any(|row| row.0 == name && row.2.is_empty() && !row.4.is_empty())
 }
 
 impl Routine {

@@ -67,6 +67,7 @@ fn all() -> Vec<Route> {
         route(POST, "/v1/topics/{name}/consume", topics::request),
         route(POST, "/v1/sync/push", sync::push),
         route(POST, "/v1/sync/pull", sync::pull),
+        route(POST, "/v1/sync/peer", sync::peer),
         route(GET, live::PATH, live::get),
         route(POST, live::PATH, live::post),
         route(POST, "/mcp", mcp::post),

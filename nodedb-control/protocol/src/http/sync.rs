@@ -1,4 +1,5 @@
-//! `POST /v1/sync/push` and `POST /v1/sync/pull`. Each runs in a session of its own, which ends if the client goes away.
+//! `POST /v1/sync/push`, `POST /v1/sync/pull` and `POST /v1/sync/peer`. Each runs in a session of its own, which ends if
+//! the client goes away.
 
 use std::rc::Rc;
 
@@ -27,6 +28,7 @@ use crate::shared::Listening;
 
 /// A replica fills a push up to a much smaller size, and then adds one change.
 const BODY_BYTES_MAX: usize = 2 * CHANGE_BYTES_MAX;
+const _: () = assert!(BODY_BYTES_MAX >= sync::peer::REQUEST_BYTES_MAX);
 
 type Handler<T> = for<'a> fn(&'a mut Session, &'a T) -> LocalBoxFuture<'a, Result<String>>;
 
@@ -49,6 +51,22 @@ pub(super) async fn pull(
 ) -> Response {
     let pull: Handler<PullRequest> = |session, body| Box::pin(sync::pull(session, body));
     answer(server, (origin, principal), request, pull).await
+}
+
+/// Answers the pull of a peer with lines of JSON.
+pub(super) async fn peer(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(principal): Extension<Principal>,
+    request: Request,
+) -> Response {
+    let pull: Handler<nodedb_sync::peer::Request> = sync::peer::answer;
+    let mut response = answer(server, (origin, principal), request, pull).await;
+    if response.status().is_success() {
+        let lines = header::HeaderValue::from_static("application/x-ndjson");
+        response.headers_mut().insert(header::CONTENT_TYPE, lines);
+    }
+    response
 }
 
 /// Fails instead of changing a value, which as a key would name another row.
@@ -115,7 +133,9 @@ async fn answer<T: DeserializeOwned + Send + 'static>(
     let done = async {
         submitted?;
         let mut text = reply.await.map_err(|_| stopping())??;
-        text.push('\n');
+        if !text.ends_with('\n') {
+            text.push('\n');
+        }
         let mut counted = Counted::new(&buffers);
         counted.resize(text.len())?;
         Result::Ok(counted.attach(text.into_bytes()))

@@ -30,6 +30,7 @@ pub mod notification;
 pub mod object;
 pub mod parse;
 pub mod partition;
+pub mod peer;
 pub mod policy;
 pub mod property_graph;
 pub mod publication;

@@ -26,6 +26,7 @@ pub enum ObjectStatement {
     Statistics(super::statistics::StatisticsStatement),
     AlterExtension(super::create_extension::AlterExtension),
     DropAbsent(super::absent::DropAbsent),
+    Peer(super::peer::PeerStatement),
 }
 
 impl From<ObjectStatement> for Statement {
@@ -58,6 +59,7 @@ impl Print for ObjectStatement {
             ObjectStatement::Statistics(statement) => out.put(statement),
             ObjectStatement::AlterExtension(statement) => out.put(statement),
             ObjectStatement::DropAbsent(statement) => out.put(statement),
+            ObjectStatement::Peer(statement) => out.put(statement),
         }
     }
 }

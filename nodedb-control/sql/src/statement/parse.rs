@@ -184,7 +184,11 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
                     }
                 }
                 Statement::Schema(change)
-                    if matches!(**change, SchemaStatement::Subscription(_)) =>
+                    if matches!(
+                        **change,
+                        SchemaStatement::Subscription(_)
+                            | SchemaStatement::Object(ObjectStatement::Peer(_))
+                    ) =>
                 {
                     // However the URL is quoted, it has a colon.
                     match own.split_once(['\'', '$', ':']) {
@@ -369,7 +373,7 @@ fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
 }
 
 /// Redacts a statement's text so that others may see it, by cutting it off before the first possible secret. Secrets
-/// include a role's password, a webhook's URL and secret, a model's options, and a subscription's connection string.
+/// include a role's password, a webhook's URL and secret, a model's options, and the URL of a subscription or a peer.
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let find = |from: usize, word: &str| {
         let mut places = text.as_bytes()[from..].windows(word.len());
@@ -404,8 +408,9 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
             is_statement && !is_in_word(text.as_bytes().get(*end))
         })
     };
-    let of_subscription = statement_on("subscription")
+    let of_subscription = ["subscription", "peer"]
         .into_iter()
+        .filter_map(statement_on)
         .flat_map(|about| [find(about, "connection"), find(about, "'")]);
     let of_model = statement_on("model")
         .into_iter()

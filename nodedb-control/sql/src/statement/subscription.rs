@@ -44,7 +44,7 @@ pub enum Action {
     Rename(Ident),
 }
 
-/// How `ALTER SUBSCRIPTION` changes the list of publications.
+/// How `ALTER` changes a list: the publications of a subscription, or the tables of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ListChange {
     Set,

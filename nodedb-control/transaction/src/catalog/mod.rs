@@ -38,6 +38,7 @@ pub mod mentions;
 pub mod model;
 pub mod namespace;
 pub mod object;
+pub mod peer;
 pub mod pending;
 pub mod policy_changes;
 mod properties;

@@ -6,7 +6,7 @@
 //!
 //! | kind | object | rest | data |
 //! |---|---|---|---|
-//! | `s` | a table's first id | the epoch, and the key of a row | the row's stamps, or its tombstone |
+//! | `s` | a table's first id | the epoch, and the key of a row | the row's stamps or its tombstone, for replicas and for peers |
 //! | `c` | a table's first id | a timestamp | a [`Conflict`] |
 //! | `l` | 0 | the id of a replica | its owner and its ledger |
 //! | `h` | 0 | the id of a replica, NUL, and a number | a held part of an unfinished transaction |
@@ -228,15 +228,21 @@ impl Endpoint {
 }
 
 pub(super) fn synced_json(own: &Synced) -> Json {
-    json!([own.epoch, own.counters, own.retention_seconds])
+    if own.has_peers {
+        json!([own.epoch, own.counters, own.retention_seconds, true])
+    } else {
+        json!([own.epoch, own.counters, own.retention_seconds])
+    }
 }
 
 pub(super) fn read_synced(own: &Json) -> Option<Synced> {
-    let (epoch, counters, retention_seconds) = serde_json::from_value(own.clone()).ok()?;
+    let (first, rest) = own.as_array()?.split_at_checked(3)?;
+    let (epoch, counters, retention_seconds) = serde_json::from_value(first.into()).ok()?;
     Some(Synced {
         epoch,
         counters,
         retention_seconds,
+        has_peers: rest == [json!(true)],
     })
 }
 

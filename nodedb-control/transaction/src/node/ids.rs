@@ -98,6 +98,7 @@ impl Counter {
                 // A subscription remembers a table that was dropped.
                 let members = catalog.all_subscriptions().flat_map(|own| &own.tables);
                 ids.extend(members.map(|own| own.table));
+                ids.extend(catalog.all_peers().flat_map(|own| &own.tables));
                 ids.extend(
                     catalog
                         .all_indexes()

@@ -38,6 +38,13 @@ impl KnownLineage {
             .find(|undone| undone.contains(timestamp))
     }
 
+    /// Returns the last range of commits that were undone, if there is one.
+    pub fn last_undone(&self) -> Option<Undone> {
+        let known = self.histories();
+        let all = known.stored.iter().chain(&known.own);
+        all.rev().find_map(|history| history.undone)
+    }
+
     /// Returns the lineage, with the latest steps of the wall clock. On a follower, the caller must set `present` to the
     /// tenure that it follows.
     pub fn get(&self, clock: &Clock) -> Lineage {

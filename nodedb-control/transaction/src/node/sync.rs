@@ -1,18 +1,19 @@
 //! What sync keeps in memory: the keys that transactions have written, the positions of pulls, and the state of
-//! subscriptions. Losing any of it only makes a pull read more.
+//! subscriptions and peers. Losing any of it only makes a pull read more.
 //!
 //! A transaction enters its keys when it writes them, and gets a number when it has ended. A pull takes the next number
 //! *before* its snapshot. A commit that the next snapshot sees, and this one does not, is then still open or has a number
 //! from that one on. So [`Writes::since`] returns at least the keys that differ between the two snapshots.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use nodedb_bridge::budget::share::{Claimant, Holdings};
+use nodedb_bridge::peer::PeerTransport;
 use nodedb_sync::digest::Sent;
 use nodedb_types::access::Authority;
 use nodedb_types::limits::{SYNC_KEYS_MAX, SYNC_LOG_BYTES_MAX, SYNC_REFRESH_MS};
-use nodedb_types::{Collection, CollectionId, Value, threshold};
+use nodedb_types::{Collection, CollectionId, DatabaseId, Failure, Result, Value, threshold};
 
 use super::Node;
 use super::topics::Wakeups;
@@ -25,6 +26,35 @@ pub struct State {
     pub writes: Writes,
     pub positions: Positions,
     subscriptions: Mutex<BTreeMap<CollectionId, Status>>,
+    peers: Mutex<BTreeMap<CollectionId, PeerStatus>>,
+    merges: Mutex<BTreeMap<DatabaseId, Weak<MergeTurn>>>,
+    /// The server sets it before the node accepts writes.
+    pub origin: OnceLock<Origin>,
+    /// Reaches the peers that are named by a key. The server sets it at startup.
+    pub transport: OnceLock<Box<dyn PeerTransport>>,
+}
+
+/// Held by the one merge of a peer's rows that runs in a database.
+pub type MergeTurn = futures::lock::Mutex<()>;
+
+/// Tells this node's writes and positions from those of its copies and its earlier runs.
+#[derive(Clone, Copy, Default)]
+pub struct Origin {
+    /// The id of the data directory. A restore gives a new one.
+    pub directory: u64,
+    /// The id of the present history. Each start and each promotion gives a new one.
+    pub history: u64,
+}
+
+/// What the view `ndb_peers` shows of a peer's task and of the pulls that the peer has made.
+#[derive(Clone, Default)]
+pub struct PeerStatus {
+    pub task: Status,
+    /// The way on which the last reply has come.
+    pub path: Option<&'static str>,
+    pub rows_received: u64,
+    pub rows_merged: u64,
+    pub rows_sent: u64,
 }
 
 /// The status of the background task that syncs a subscription with its remote server: whether the task is running,
@@ -44,10 +74,40 @@ impl State {
     pub fn subscriptions(&self) -> MutexGuard<'_, BTreeMap<CollectionId, Status>> {
         locked(&self.subscriptions)
     }
+
+    pub fn peers(&self) -> MutexGuard<'_, BTreeMap<CollectionId, PeerStatus>> {
+        locked(&self.peers)
+    }
+
+    pub fn origin(&self) -> Origin {
+        self.origin.get().copied().unwrap_or_default()
+    }
+
+    /// Returns the transport for peers that are named by a key. Fails with 0A000 if this node has none.
+    pub fn peer_transport(&self) -> Result<&dyn PeerTransport> {
+        let transport = self.transport.get().map(|transport| &**transport);
+        transport.ok_or_else(|| {
+            Failure::unsupported("a peer's key on this node").with_hint(
+                "Use a package, build with --features iroh, or name the peer with CONNECTION.",
+            )
+        })
+    }
+
+    /// Returns the lock that merges in a database take in turn. They often bring the same rows, and would deadlock.
+    pub fn merge_turn(&self, database: DatabaseId) -> Arc<MergeTurn> {
+        let mut all = locked(&self.merges);
+        all.retain(|_, turn| turn.strong_count() > 0);
+        let turn = all
+            .get(&database)
+            .and_then(Weak::upgrade)
+            .unwrap_or_default();
+        all.insert(database, Arc::downgrade(&turn));
+        turn
+    }
 }
 
-/// The most memory of the keys that [`Writes::since`] returns. Each waiting pull has its own copy.
-const KEYS_BYTES_MAX: usize = 192 << 10;
+/// The most memory for each key that [`Writes::since`] may return. Each waiting pull has its own copy.
+const KEY_BYTES_MAX: usize = 192;
 
 /// The approximate memory of keys, in bytes.
 fn bytes_of(keys: &[Vec<Value>]) -> usize {
@@ -93,6 +153,11 @@ impl Writes {
     /// includes all writes of transactions that were still open then, once they begin to commit. `None` means that the keys
     /// are not known, so any row may have changed.
     pub fn since(&self, number: u64, table: CollectionId) -> Keys {
+        self.since_within(number, table, SYNC_KEYS_MAX)
+    }
+
+    /// Like [`Writes::since`], but returns up to `keys_max` keys.
+    pub fn since_within(&self, number: u64, table: CollectionId, keys_max: usize) -> Keys {
         let log = locked(&self.log);
         let ended = log
             .ended
@@ -105,7 +170,7 @@ impl Writes {
         {
             let keys = keys.as_ref()?;
             bytes += bytes_of(keys);
-            if all.len() + keys.len() > threshold(SYNC_KEYS_MAX, 1) || bytes > KEYS_BYTES_MAX {
+            if all.len() + keys.len() > threshold(keys_max, 1) || bytes > keys_max * KEY_BYTES_MAX {
                 return None;
             }
             all.extend_from_slice(keys);

@@ -24,6 +24,7 @@ mod new_rows;
 mod optimistic;
 mod partitions;
 mod path;
+pub mod peer;
 mod pipeline;
 mod portion;
 pub mod row_locks;

@@ -36,7 +36,7 @@ impl NewRows {
     /// Collects the unique indexes and foreign keys that a bulk load must maintain. The table must be locked.
     ///
     /// Returns `None` if the table references itself, has an exclusion constraint or a deferrable unique constraint, or
-    /// records its writes in a sync outbox.
+    /// records each written row for a subscription or for peers.
     pub fn new(
         context: &StatementContext,
         catalog: &Snapshot,
@@ -46,7 +46,7 @@ impl NewRows {
         let checks_keys = !are_ignored(context, collection);
         let mut reaching = catalog.references_reaching(collection);
         if checks_keys && reaching.any(|(of, _)| of.id == collection.id)
-            || collection.properties.subscribed.is_some()
+            || super::sync::is_recorded_at_once(collection)
             || indexes().any(|index| index.properties.exclusion.is_some())
         {
             return None;

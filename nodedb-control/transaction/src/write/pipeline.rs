@@ -3,7 +3,7 @@
 //! | stage | runs | in |
 //! |---|---|---|
 //! | 1. `BEFORE` statement triggers | once for each table and event | [`Pipeline::write`] |
-//! | 2. write, with `BEFORE` row triggers, the history and the outbox | for each write: the statement, a part of its WITH clause, or a referential action | [`Pipeline::write`] |
+//! | 2. write, with `BEFORE` row triggers, the history, the outbox and the stamps for peers | for each write: the statement, a part of its WITH clause, or a referential action | [`Pipeline::write`] |
 //! | 3. unique | for each write, in their order; at once if routines can see the rows | [`Pipeline::finish`] |
 //! | 4. foreign key and portion | the same; referential actions and remainders are new writes, which join the queue | [`Pipeline::finish`] |
 //! | 5. model budget, sync and audit | the same | [`Pipeline::finish`] |
@@ -246,8 +246,8 @@ impl Pipeline {
         if !is_indexed && collection.properties.versioning.is_some() {
             Box::pin(history::record(context, command, &collection, &changes)).await?;
         }
-        if !is_indexed && collection.properties.subscribed.is_some() {
-            let added = sync::add_to_outbox(context, command, statement, &collection, &changes);
+        if !is_indexed && sync::is_recorded_at_once(&collection) {
+            let added = sync::record_at_once(context, command, statement, &collection, &changes);
             Box::pin(added).await?;
         }
         is_indexed |= completed != Completed::Nothing;

@@ -1,7 +1,8 @@
 //! The sync stage: records a write in the same transaction.
 //!
 //! In a synced table it stamps the changed fields with the present time. A push replaces these stamps afterwards for the
-//! fields that it has set. In a subscribed table it adds the write to the outbox.
+//! fields that it has set. In a subscribed table it adds the write to the outbox. [`super::peer`] has the stamps that
+//! peers compare.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -21,7 +22,7 @@ use nodedb_types::{Collection, Column, Failure, Result, SqlState, Value, budget}
 use serde::{Deserialize, Serialize};
 
 use super::tracked::{Written, formatted, is_identical};
-use super::{write_bytes, write_system};
+use super::{peer, write_bytes, write_system};
 use crate::catalog::sync::{Kind, shared_columns, stamps_key};
 use crate::catalog::system::SYNC;
 use crate::persist::store;
@@ -74,11 +75,16 @@ impl Drop for Firing {
     }
 }
 
-/// Whether the write applies rows that a sync subscription has pulled from its server. Such rows have already passed that
-/// server's foreign key checks.
+/// Whether the write applies rows that were pulled from a subscription's server or from a peer. Such rows have already
+/// passed the foreign key checks of the node that wrote them.
 pub(super) fn is_pulled(context: &StatementContext, table: &Collection) -> bool {
     let is_pull = |command: &Command| command.transaction.deferred.replay.is_pull.get();
-    table.properties.subscribed.is_some() && context.command.as_ref().is_some_and(is_pull)
+    is_recorded_at_once(table) && context.command.as_ref().is_some_and(is_pull)
+}
+
+/// Whether the order of a table's writes matters to sync, so that each must pass [`record_at_once`].
+pub(super) fn is_recorded_at_once(table: &Collection) -> bool {
+    table.properties.subscribed.is_some() || table.properties.has_peers()
 }
 
 /// Writes rows to the system table `sys.sync`. No two of `rows` may have the same key.
@@ -97,27 +103,28 @@ pub fn put<'a>(
     })
 }
 
-/// Locks the row with these key bytes until the transaction ends. Returns whether the row exists.
+/// Locks the rows with these key bytes until the transaction ends. Returns whether all of them exist.
 pub fn lock<'a>(
     context: &'a StatementContext,
     table: &'a Collection,
-    key: &'a [u8],
+    keys: &'a [&'a [u8]],
 ) -> LocalBoxFuture<'a, Result<bool>> {
     Box::pin(async move {
         let config = &context.worker.node.config;
-        let shard = table.shard_of(key, config.key_seed, config.shards);
+        let row = |key: &&[u8]| LockRow {
+            shard: table.shard_of(key, config.key_seed, config.shards),
+            key: (*key).into(),
+            read: None,
+        };
         let rows = LockRows {
             collection: table.id,
-            rows: vec![LockRow {
-                shard,
-                key: key.into(),
-                read: None,
-            }],
+            rows: keys.iter().map(row).collect(),
             lock: Lock::NoKeyUpdate,
             waiting: LockWaiting::Wait,
         };
         let locked = lock_rows(context, context.require_command()?, rows).await?;
-        Ok(matches!(locked[..], [Locked::Held | Locked::Rewritten]))
+        let is_held = |own: &Locked| matches!(own, Locked::Held | Locked::Rewritten);
+        Ok(locked.len() == keys.len() && locked.iter().all(is_held))
     })
 }
 
@@ -203,9 +210,21 @@ pub(super) async fn record(
     command
         .transaction
         .note_synced(table.id, (!changes.is_empty()).then_some(keys));
-    if table.properties.subscribed.is_some() {
+    if table.properties.has_peers() && changes.is_empty() {
+        return Err(Failure::unsupported("a write that peers cannot see"));
+    }
+    if is_recorded_at_once(table) {
         return Ok(());
     }
+    stamp_all(context, command, table, changes).await
+}
+
+async fn stamp_all(
+    context: &StatementContext,
+    command: &Command,
+    table: &Collection,
+    changes: &[Change],
+) -> Result<()> {
     let columns = Vec::from_iter(table.kept().filter(|at| !table.is_key(*at)));
     for steps in steps(changes, &columns) {
         for steps in steps.chunks(PAGE_ROWS) {
@@ -215,17 +234,21 @@ pub(super) async fn record(
     Ok(())
 }
 
-/// Adds the changes of a subscribed table to the outbox. Does nothing for other tables.
+/// Adds the changes of a subscribed table to the outbox, and stamps those of a table with peers. Does nothing for other
+/// tables.
 ///
-/// The outbox is replayed in its order. So this must be called before any routine can write the same rows again.
+/// Both must have the order of the writes. So this must be called before any routine can write the same rows again.
 /// `statement` is the same for a statement and its referential actions.
-pub(super) async fn add_to_outbox(
+pub(super) async fn record_at_once(
     context: &StatementContext,
     command: &Command,
     statement: CommandNumber,
     table: &Collection,
     changes: &[Change],
 ) -> Result<()> {
+    if table.properties.has_peers() && !is_pulled(context, table) {
+        return stamp_all(context, command, table, changes).await;
+    }
     let subscribed = table.properties.subscribed.as_ref();
     let Some(subscribed) = subscribed.filter(|_| !is_pulled(context, table)) else {
         return Ok(());
@@ -261,6 +284,7 @@ struct Stamping {
     replica: Option<String>,
     role: u32,
     now_us: u64,
+    for_peers: Option<nodedb_sync::peer::Write>,
 }
 
 pub fn stamps_entry(key: Vec<u8>, stamps: &Stamps) -> Entry {
@@ -268,7 +292,11 @@ pub fn stamps_entry(key: Vec<u8>, stamps: &Stamps) -> Entry {
 }
 
 impl Stamping {
-    fn after(&self, key: Vec<u8>, mut stamps: Stamps) -> Entry {
+    fn after(&self, key: Vec<u8>, mut stamps: Stamps) -> Result<Entry> {
+        if let Some(write) = &self.for_peers {
+            let written = stamps.peers.write(write, self.now_us);
+            written.map_err(|error| Failure::received(error.code, error.message))?;
+        }
         match self.op {
             Op::Delete => stamps.delete(self.now_us),
             Op::Insert => stamps.insert(self.now_us),
@@ -278,7 +306,7 @@ impl Stamping {
             let pushed = self.replica.as_deref().map(|id| (id, self.now_us));
             stamps.write(&self.columns, pushed, self.role, self.now_us);
         }
-        stamps_entry(key, &stamps)
+        Ok(stamps_entry(key, &stamps))
     }
 }
 
@@ -286,7 +314,9 @@ impl RowRewrite for Stamping {
     fn rewrite(&self, current: &[u8], _proposed: Option<&[u8]>) -> Result<Rewrite> {
         let entry = Entry::decode(current)?;
         let stamps = entry.parse()?;
-        self.after(entry.key, stamps).encode().map(Rewrite::Replace)
+        self.after(entry.key, stamps)?
+            .encode()
+            .map(Rewrite::Replace)
     }
 }
 
@@ -299,19 +329,37 @@ async fn stamp(
     steps: &[Step<'_>],
 ) -> Result<()> {
     let (worker, role) = (&context.worker, context.info.role.0);
-    let all = Vec::from_iter(steps.iter().map(|step| {
+    let for_peers = (table.properties.has_peers())
+        .then(|| (peer::writer(worker, table), shared_columns(table)));
+    let stamping = |step: &Step<'_>| {
+        let for_peers = for_peers.as_ref().map(|(writer, shared)| {
+            let columns = step
+                .columns
+                .iter()
+                .copied()
+                .filter(|at| shared.contains(at));
+            peer::local_write((table, *writer), step.op, (step.old, step.row), columns)
+        });
         let stamping = Stamping {
             op: step.op,
             columns: step.columns.clone(),
             replica: command.transaction.deferred.replay.replica.borrow().clone(),
             role,
             now_us: now_us(worker),
+            for_peers: for_peers.transpose()?.flatten(),
         };
-        (
-            stamps_key(worker.database(), table, &step.row.key),
-            Arc::new(stamping),
-        )
-    }));
+        let key = stamps_key(worker.database(), table, &step.row.key);
+        Ok((key, Arc::new(stamping)))
+    };
+    let all: Vec<_> = budget::scope(|| steps.iter().map(stamping).collect())?;
+    if for_peers.is_some() {
+        // No row lock has kept a merge from adding the tombstone of a new key. It must not come between the two steps below.
+        let new = all.iter().filter(|(_, stamping)| stamping.op == Op::Insert);
+        let empty = new.map(|(key, _)| {
+            stamps_entry(key.clone(), &Stamps::default()).insert(OnConflict::Nothing)
+        });
+        put(context, command, empty.collect::<Result<_>>()?).await?;
+    }
     // A tombstone stays when the quota of the database no longer counts its row.
     let tombstones = all.iter().filter(|(_, stamping)| stamping.op == Op::Delete);
     pay_for_rows(context, tombstones.map(|(key, _)| key.len()))?;
@@ -325,7 +373,7 @@ async fn stamp(
     }
     let inserts = all.into_iter().map(|(key, stamping)| {
         stamping
-            .after(key, Stamps::default())
+            .after(key, Stamps::default())?
             .insert(OnConflict::Nothing)
     });
     put(context, command, inserts.collect::<Result<_>>()?).await

@@ -436,7 +436,7 @@ async fn locked_row(
     let mut row = None;
     // The row may be inserted between the lock and the read. The second round locks it then.
     for _ in 0..2 {
-        let is_locked = write::sync::lock(&next_command(session), &typed.table, key).await?;
+        let is_locked = write::sync::lock(&next_command(session), &typed.table, &[key]).await?;
         row = stored_row(session, typed).await?;
         if is_locked || row.is_none() {
             break;

@@ -61,8 +61,9 @@ fn lifetime_seconds(owners: &Owners, entry: &Entry) -> Option<u64> {
         Kind::Conflict | Kind::Outbox | Kind::Record => table.is_some(),
     };
     if has_owner {
-        entry
-            .expires
+        // A peer that returns after any time would revive a row whose tombstone is gone.
+        let stays = kind == Kind::Stamps && synced.is_some_and(|own| own.has_peers);
+        (entry.expires && !stays)
             .then(|| synced.map_or(SYNC_RETENTION_SECONDS, |own| own.retention_seconds))
     } else {
         Some(ORPHAN_SECONDS)

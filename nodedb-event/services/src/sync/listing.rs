@@ -14,11 +14,11 @@ use nodedb_types::{Collection, Result, RoleId, Value};
 use super::may_read;
 use crate::listing::Listing;
 
-type Rows = Vec<Vec<Value>>;
+pub(super) type Rows = Vec<Vec<Value>>;
 
 const DAY_SECONDS: u64 = 86_400;
 
-fn optional(value: Option<String>) -> Value {
+pub(super) fn optional(value: Option<String>) -> Value {
     value
         .filter(|text| !text.is_empty())
         .map_or(Value::Null, Value::Text)
@@ -46,6 +46,7 @@ pub(crate) fn synced_tables(listing: &Listing<'_>) -> Rows {
             text(&*table.name),
             optional(Some(counters.join(", "))),
             retention,
+            Value::Bool(own.has_peers),
         ])
     };
     listing

@@ -11,12 +11,14 @@
 //! | `values` | values as messages have them |
 //! | `listing` | the views of synced tables, conflicts and subscriptions |
 //! | `subscription`, `local` | the task of a subscription, and its replica in the local tables |
+//! | `peer` | sync between peers, without a server |
 //! | `cleanup` | the job that deletes what is past its retention |
 
 mod change;
 pub mod cleanup;
 pub(super) mod listing;
 mod local;
+pub mod peer;
 mod pull;
 mod push;
 mod source;

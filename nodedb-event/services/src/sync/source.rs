@@ -15,7 +15,7 @@ use nodedb_transaction::catalog::sync::stamps_key;
 use nodedb_transaction::execute::compute::offload;
 use nodedb_transaction::persist::sync::{self, Data, PAGE_ROWS};
 use nodedb_types::limits::ROW_BYTES_MAX;
-use nodedb_types::{Collection, Failure, Result, SqlState, Value, budget, key};
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, key};
 
 use super::values::{Format, row_at};
 use super::{column, has_key, may_read, next_command, position_of, synced_table};
@@ -126,6 +126,8 @@ impl Source {
             columns: self.columns.iter().map(column).collect(),
             counters: counters
                 .filter(|at| self.columns.contains(at))
+                // A replica adds only integers. It sets the `numeric` counters of peers like other columns.
+                .filter(|at| !matches!(self.table.columns[**at].data_type, DataType::Numeric(_)))
                 .map(name)
                 .collect(),
         }

@@ -24,8 +24,8 @@ use serde::de::DeserializeOwned;
 
 use super::local::{Local, tables_of};
 
-const SECOND_NS: u64 = 1_000_000_000;
-const PULL_WAIT_MS: u32 = 25_000;
+pub(super) const SECOND_NS: u64 = 1_000_000_000;
+pub(super) const PULL_WAIT_MS: u32 = 25_000;
 /// After this time without an answer the connection counts as lost.
 const REQUEST_NS_MAX: u64 = 300 * SECOND_NS;
 /// More time for each unsent change: the last push of a transaction applies all of it.
@@ -33,7 +33,7 @@ const CHANGE_NS_MAX: u64 = SECOND_NS / 20;
 /// The limit for a pull with a position, which has little to do but wait.
 const POLL_NS_MAX: u64 = 60 * SECOND_NS;
 /// The pause after a failure doubles between these.
-const PAUSE_NS: [u64; 2] = [SECOND_NS / 10, 5 * SECOND_NS];
+pub(super) const PAUSE_NS: [u64; 2] = [SECOND_NS / 10, 5 * SECOND_NS];
 
 pub struct Subscriptions;
 
@@ -92,7 +92,7 @@ impl BackgroundJob for Subscriptions {
     }
 }
 
-fn shown(failure: &Failure) -> String {
+pub(super) fn shown(failure: &Failure) -> String {
     format!("{} ({})", failure.message(), failure.sqlstate())
 }
 
@@ -141,14 +141,14 @@ async fn run(context: &JobContext, running: &Running) {
 }
 
 /// One connection to the server.
-struct Connection {
+pub(super) struct Connection {
     worker: Rc<Worker>,
     endpoint: Rc<Endpoint>,
     client: Box<dyn Client>,
 }
 
 impl Connection {
-    fn new(worker: &Rc<Worker>, endpoint: &Rc<Endpoint>) -> Result<Connection> {
+    pub fn new(worker: &Rc<Worker>, endpoint: &Rc<Endpoint>) -> Result<Connection> {
         let client = worker
             .node
             .sessions
@@ -168,6 +168,22 @@ impl Connection {
         body: &str,
         timeout_ns: u64,
     ) -> Result<T> {
+        let runtime = self.worker.runtime.clone();
+        let end_ns = runtime.now_ns() + timeout_ns;
+        let answer = until(&*runtime, Some(end_ns), self.send(route, body)).await;
+        let answer = answer.ok_or_else(|| undelivered("the server has not answered in time"))??;
+        let malformed = |_| {
+            Failure::new(
+                SqlState::ProtocolViolation,
+                "the server's answer is malformed",
+            )
+        };
+        untrusted_json::check_names(&answer).map_err(malformed)?;
+        serde_json::from_slice(&answer).map_err(malformed)
+    }
+
+    /// Posts to a route below `/v1/sync`, and returns the body of the answer. There is no timeout.
+    pub async fn send(&mut self, route: &str, body: &str) -> Result<Vec<u8>> {
         let headers = [
             ("authorization", &self.endpoint.authorization),
             ("database", &self.endpoint.database),
@@ -182,23 +198,9 @@ impl Connection {
             body: Some(body),
             answer_bytes_max: Some(SYNC_REPLY_BYTES_MAX),
         };
-        let runtime = &*self.worker.runtime;
-        let answer = until(
-            runtime,
-            Some(runtime.now_ns() + timeout_ns),
-            self.client.send(&request),
-        )
-        .await;
-        let answer = answer.ok_or_else(|| undelivered("the server has not answered in time"))??;
+        let answer = self.client.send(&request).await?;
         if answer.status == 200 {
-            let malformed = |_| {
-                Failure::new(
-                    SqlState::ProtocolViolation,
-                    "the server's answer is malformed",
-                )
-            };
-            untrusted_json::check_names(&answer.body).map_err(malformed)?;
-            return serde_json::from_slice(&answer.body).map_err(malformed);
+            return Ok(answer.body);
         }
         let problem = untrusted_json::parse(&answer.body).unwrap_or_default();
         Err(

@@ -19,6 +19,7 @@ mod extension;
 mod group;
 pub mod membership;
 mod model;
+mod peer;
 mod property_graph;
 mod publication;
 mod routine;
@@ -158,6 +159,8 @@ kinds! {
     Slot(super::slot::Slot) = slot::ENTRY,
     /// A subscription to publications.
     Subscription(super::subscription::Subscription) = subscription::ENTRY,
+    /// Another node that writes the same tables.
+    Peer(super::peer::Peer) = peer::ENTRY,
 }
 
 impl Kind {

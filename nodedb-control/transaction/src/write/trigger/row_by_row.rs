@@ -689,7 +689,7 @@ impl Writer<'_> {
             &staged.changes,
         ))
         .await?;
-        Box::pin(sync::add_to_outbox(
+        Box::pin(sync::record_at_once(
             context,
             command,
             self.plan.statement,

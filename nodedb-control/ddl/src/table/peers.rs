@@ -1,0 +1,172 @@
+//! The rules of a table that has `sync = 'peers'`.
+//!
+//! A merge cannot refuse a row, and takes each column from another write. So the table may only have constraints that then
+//! still hold. [`after_statement`] checks the outcome of every schema change, so the order and the route do not matter (C1).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::peer::{CounterType, PEERS_VERSION};
+use nodedb_types::datatype::table::network::{CIDR, INET};
+use nodedb_types::datatype::table::time::TIME;
+use nodedb_types::schema::Identity;
+use nodedb_types::{Collection, Column, DataType, Failure, Index, Result};
+
+use crate::change::DdlContext;
+use crate::replication_history::changed_tables;
+use crate::stop::Stop;
+
+/// Returns the 0A000 for something that a table with peers cannot have or do.
+pub(super) fn refused(table: &Collection, what: &str) -> Failure {
+    Failure::unsupported(format!("{what} a table with sync = 'peers'")).with_detail(format!(
+        "Peers write table \"{}\" without asking each other.",
+        table.name
+    ))
+}
+
+/// Whether equal values of a type have the same text on every node. Peers identify a row by the text of its key.
+fn is_key_type(data_type: DataType) -> bool {
+    use DataType::*;
+    match data_type {
+        Bool | Int2 | Int4 | Int8 | Numeric(Some(_)) | WideNumeric(..) => true,
+        Text(_) | Char(_) | Bytea | Uuid | Date | Timestamp | TimestampTz => true,
+        Rounded(..) => matches!(data_type.unrounded(), Timestamp | TimestampTz | TIME),
+        _ => [INET, CIDR, TIME].contains(&data_type),
+    }
+}
+
+fn uses_sequence(catalog: &Snapshot, column: &Column) -> bool {
+    let domain = |id| catalog.type_by_id(id).and_then(|own| own.as_domain());
+    let domains = std::iter::successors(column.domain.and_then(domain), |outer| {
+        domain(outer.base.domain?)
+    });
+    let mut defaults = column
+        .default
+        .iter()
+        .chain(domains.filter_map(|own| own.default.as_ref()));
+    column.identity.is_some()
+        || defaults
+            .next()
+            .is_some_and(|text| text.to_lowercase().contains("nextval("))
+}
+
+fn check_columns(catalog: &Snapshot, table: &Collection) -> Result<()> {
+    for (at, column) in table.shown() {
+        let is_key = table.is_key(at);
+        let what = if is_key && uses_sequence(catalog, column) {
+            let failure = refused(table, "a sequence as the key of");
+            return Err(failure.with_hint("Use a uuid with DEFAULT gen_random_uuid()."));
+        } else if is_key && column.is_generated {
+            "a generated column in the key of".to_owned()
+        } else if is_key && !is_key_type(column.data_type) {
+            format!("a key of type {} in", column.data_type.name())
+        } else if column.data_type.needs_names() && !column.is_generated {
+            "a column of regclass or another OID alias type in".to_owned()
+        } else if column.identity == Some(Identity::Always) {
+            "a GENERATED ALWAYS identity column in".to_owned()
+        } else if column.domain.is_some() && CounterType::of(table, at).is_some() {
+            "a counter of a domain in".to_owned()
+        } else {
+            continue;
+        };
+        return Err(refused(table, &what));
+    }
+    Ok(())
+}
+
+/// Fails with 0A000 if the index is a unique or an exclusion constraint of a table with peers.
+pub(crate) fn check_index(table: &Collection, index: &Index) -> Result<()> {
+    if table.properties.has_peers() && index.is_enforcing() {
+        let failure = refused(table, "a unique or exclusion constraint on");
+        return Err(failure.with_hint("Only the primary key can be unique."));
+    }
+    Ok(())
+}
+
+/// Checks that each constraint depends on one written column, which is no counter.
+fn check_constraints(ddl: &DdlContext, table: &Arc<Collection>) -> Result<()> {
+    let reads = ddl.bind(|context| nodedb_query::reads_of(table, context))?;
+    let is_constrained = |own: &Column| own.is_generated && (own.not_null || own.domain.is_some());
+    let of_generated = table.shown().filter(|(_, own)| is_constrained(own));
+    let of_generated = of_generated.map(|(at, _)| BTreeSet::from([at]));
+    for read in reads.checks.iter().cloned().chain(of_generated) {
+        let sources = |at: usize| {
+            reads
+                .generated
+                .get(&at)
+                .cloned()
+                .unwrap_or_else(|| [at].into())
+        };
+        let written = BTreeSet::from_iter(read.into_iter().flat_map(sources));
+        if written.len() > 1 {
+            return Err(refused(table, "a constraint on several columns of"));
+        }
+        if written
+            .iter()
+            .any(|at| CounterType::of(table, *at).is_some())
+        {
+            return Err(refused(table, "a constraint on a counter of"));
+        }
+    }
+    Ok(())
+}
+
+fn check(ddl: &DdlContext, old: Option<&Collection>, table: &Arc<Collection>) -> Result<()> {
+    ddl.require_cluster_version(PEERS_VERSION, "sync = 'peers'")?;
+    let (catalog, policies) = (ddl.catalog(), &table.policies);
+    check_columns(&catalog, table)?;
+    for index in catalog.indexes_of(table.id) {
+        check_index(table, index)?;
+    }
+    check_constraints(ddl, table)?;
+    if policies.is_enabled || !policies.all.is_empty() {
+        return Err(refused(table, "row-level security on"));
+    }
+    if !policies.masks.is_empty() {
+        return Err(refused(table, "a mask on"));
+    }
+    let Some(old) = old.filter(|old| old.properties.has_peers()) else {
+        return Ok(());
+    };
+    // The sums in the stamps are in the units of the old type.
+    let changes_type = |at: usize| {
+        let both = CounterType::of(old, at).zip(CounterType::of(table, at));
+        both.is_some_and(|(before, after)| before != after)
+    };
+    if (0..table.columns.len()).any(changes_type) {
+        return Err(refused(table, "changing the type of a counter of"));
+    }
+    Ok(())
+}
+
+/// Checks the tables with peers that a statement has changed, and marks the foreign keys to them as `NOT VALID`. A table
+/// that was dropped, or has lost the option, leaves its peers.
+pub(crate) async fn after_statement(
+    ddl: &DdlContext,
+    before: &Snapshot,
+    stop: &mut Stop,
+) -> Result<()> {
+    let has_peers = |table: &Arc<Collection>| table.properties.has_peers();
+    for (id, (old, new)) in changed_tables(ddl, before) {
+        match new.filter(has_peers) {
+            Some(table) => {
+                check(ddl, old.as_deref(), &table)?;
+                let catalog = ddl.catalog();
+                for (of, _) in catalog
+                    .references_to(table.id)
+                    .filter(|(_, key)| key.is_valid)
+                {
+                    // Storing a definition again marks its keys.
+                    let of = ddl.lock_exclusive(of.id, stop).await?;
+                    ddl.replace(Collection::clone(&of)).await?;
+                }
+            }
+            None if old.as_ref().is_some_and(has_peers) => {
+                crate::object::peer::forget_table(ddl, id, stop).await?;
+            }
+            None => {}
+        }
+    }
+    Ok(())
+}
