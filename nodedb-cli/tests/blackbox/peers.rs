@@ -125,12 +125,13 @@ async fn every_way_to_write_is_stamped_and_merged_rows_are_ordinary_ones() {
             size int GENERATED ALWAYS AS (length(a)) STORED, PRIMARY KEY (id, k)) WITH (sync = 'peers', sync_counters = 'n');
         CREATE TABLE tags (id int PRIMARY KEY, note int, k char(3) DEFAULT 'k',
             FOREIGN KEY (note, k) REFERENCES notes ON DELETE CASCADE) WITH (sync = 'peers', engine = columnar);
-        CREATE INDEX ON notes (f); CREATE CHANGE STREAM changes ON tags;
+        CREATE INDEX ON notes (f);
         CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO log VALUES (NEW.id); RETURN NULL; END';
         CREATE FUNCTION remove(int) RETURNS int LANGUAGE sql AS 'DELETE FROM notes WHERE id = $1 RETURNING id';
         CREATE TRIGGER at_once AFTER INSERT ON tags FOR EACH ROW EXECUTE FUNCTION noted();
         CREATE TRIGGER later AFTER UPDATE ON tags FOR EACH ROW ASYNC EXECUTE FUNCTION noted()";
     let [a, b] = pair(&folder, tables).await;
+    b.run("CREATE CHANGE STREAM changes ON tags").await;
     connect(&a, &b, "notes, tags").await;
     let rows = String::from_iter((1..=1500).map(|id| format!("{id}\t{}\n", "x".repeat(id))));
     let copy = a

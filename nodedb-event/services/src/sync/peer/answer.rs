@@ -328,7 +328,7 @@ async fn wait(
 
 /// Reads the rows that the puller lacks. Returns `None` if it must send digests.
 async fn read(
-    session: &mut Session,
+    session: &Session,
     request: &Request,
     offer: &Offer,
     since: Option<u64>,
@@ -391,7 +391,7 @@ async fn add_written(
 
 /// Adds the rows of the buckets whose digests differ. It reads the table twice instead of keeping all rows in memory.
 async fn add_differing(
-    session: &mut Session,
+    session: &Session,
     compared: &Arc<Compared>,
     theirs: &Digests,
     body: &mut Body,

@@ -1,10 +1,12 @@
 //! Reads the rows of a table with their stamps, and its tombstones, in the form that peers compare.
 //!
-//! A row and its stamps are always read at one snapshot. A counter's base is the difference between the two.
+//! It checks no privileges. A row and its stamps are always read at one snapshot, because a counter's base is the
+//! difference between the two.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::StreamExt;
 use nodedb_bridge::plan::{Get, OutputColumn};
 use nodedb_control::session::Session;
 use nodedb_expr::expr::simple::value_bytes;
@@ -15,6 +17,7 @@ use nodedb_sync::peer::{Column, Plain, Row, Wanted};
 use nodedb_sync::to_json;
 use nodedb_transaction::catalog::peer::CounterType;
 use nodedb_transaction::catalog::sync::{shared_columns, stamps_key};
+use nodedb_transaction::execute::nested::RunAs;
 use nodedb_transaction::execute::read;
 use nodedb_transaction::persist::sync::{self, Data, Entry, PAGE_ROWS};
 use nodedb_types::{Collection, DataType, DatabaseId, Result, ShardId, Value, budget, key, text};
@@ -245,7 +248,7 @@ impl Compared {
     /// transaction with one snapshot.
     pub async fn scan(
         self: &Arc<Self>,
-        session: &mut Session,
+        session: &Session,
         is_wanted: &dyn Fn(u64) -> bool,
         each: &mut dyn FnMut(Line) -> Result<()>,
     ) -> Result<()> {
@@ -253,10 +256,12 @@ impl Compared {
         let columns = &self.selected[..width + self.fields.len()];
         let list = Sql::list(columns.iter().map(|at| column(table, *at)));
         let query = sql!("SELECT {} FROM {}", list, Sql::relation(&table.name));
-        let mut execution = session.run_built(&query, &[]).await?;
-        let (statement, _snapshot) = next_command(session).snapshot();
+        let mut context = next_command(session);
+        let (statement, _snapshot) = context.snapshot();
+        let plan = RunAs::owner_of(table).plan(&mut context, &query, Vec::new())?;
+        let mut batches = read::start(context, plan).await?;
         let (types, deadline) = (self.types(), session.deadline());
-        while let Some(batch) = execution.next().await? {
+        while let Some(batch) = deadline.guard(batches.next()).await?.transpose()? {
             for from in (0..batch.num_rows()).step_by(PAGE_ROWS) {
                 let mut page = Vec::new();
                 for row in from..batch.num_rows().min(from + PAGE_ROWS) {
@@ -275,7 +280,7 @@ impl Compared {
                 deadline.check()?;
             }
         }
-        drop(execution);
+        drop(batches);
         let (worker, prefix) = (session.worker(), stamps_key(self.database, table, &[]));
         for shard in (0..worker.node.config.shards).map(ShardId) {
             let mut after = Some(Vec::new());

@@ -266,7 +266,7 @@ impl Puller<'_> {
                 rows += 1;
                 Ok(())
             };
-            let scanned = Box::pin(compared.scan(&mut session, &|_| true, &mut add)).await;
+            let scanned = Box::pin(compared.scan(&session, &|_| true, &mut add)).await;
             session.roll_back_block().await;
             scanned?;
             digests.shrink(rows);
