@@ -61,8 +61,32 @@ impl BackgroundJob for SampleLoad {
     }
 }
 
-/// Each job with its name in the log and its cadence.
-fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)> {
+/// A job with its name in the log and its cadence.
+type Entry = (&'static str, Cadence, Box<dyn BackgroundJob>);
+
+/// The jobs of offline sync and of peers.
+fn of_sync() -> Vec<Entry> {
+    vec![
+        (
+            "subscriptions",
+            Cadence::pausing(SECOND),
+            HeldAfterRestore::new(Box::new(Subscriptions)),
+        ),
+        (
+            "peers",
+            Cadence::pausing(SECOND),
+            HeldAfterRestore::new(Box::new(Peers)),
+        ),
+        (
+            "sync_cleanup",
+            Cadence::pausing(5 * SECOND).throttled(100),
+            Box::new(SyncCleanup::default()),
+        ),
+    ]
+}
+
+/// All other jobs.
+fn list(config: &Config) -> Vec<Entry> {
     let replies_kept = config.reply_retention;
     let slots = Box::new(SlotUpkeep::default());
     vec![
@@ -117,16 +141,6 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             Box::new(Consumers::new(config.consumers.runners)),
         ),
         (
-            "subscriptions",
-            Cadence::pausing(SECOND),
-            HeldAfterRestore::new(Box::new(Subscriptions)),
-        ),
-        (
-            "peers",
-            Cadence::pausing(SECOND),
-            HeldAfterRestore::new(Box::new(Peers)),
-        ),
-        (
             "subscribers",
             Cadence::pausing(SECOND),
             HeldAfterRestore::new(Box::new(Subscribers {
@@ -138,11 +152,6 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "analyze",
             Cadence::pausing(SECOND).throttled(5),
             Box::new(AutoAnalyze::default()),
-        ),
-        (
-            "sync_cleanup",
-            Cadence::pausing(5 * SECOND).throttled(100),
-            Box::new(SyncCleanup::default()),
         ),
         (
             "census",
@@ -170,7 +179,7 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
 /// Creates a scheduler with all background jobs, without starting it. `spawn` hands each run of a job to a worker thread.
 pub fn scheduler(config: &Config, time: Arc<dyn TimeSource>, spawn: Spawn) -> Scheduler {
     let mut runner = JobRunner::new(spawn);
-    let jobs = list(config).into_iter();
+    let jobs = list(config).into_iter().chain(of_sync());
     let entries: Vec<_> = jobs
         .map(|(name, cadence, job)| (runner.add(name, job), cadence))
         .collect();

@@ -5,6 +5,7 @@ mod damage;
 mod keys;
 mod limits;
 mod links;
+mod peers;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

@@ -103,7 +103,7 @@ async fn concurrent_writes_merge_and_their_losers_are_listed() {
     );
     b.pull_from(&a, "notes").await;
     b.wait_for(ROWS, expected).await;
-    assert_eq!(b.value(lost).await, "");
+    assert_eq!(b.value(lost).await, r#"3 b "x" deleted"#);
 
     // After a restart, equal nodes exchange no rows.
     a.server.kill();
@@ -236,6 +236,24 @@ async fn peers_migrate_at_different_times() {
         node.wait_for("SELECT concat(a, n) FROM notes WHERE id = 1", "z3")
             .await;
     }
+}
+
+#[tokio::test]
+async fn losses_are_listed_in_a_column_that_a_peer_has_lacked() {
+    let folder = Folder::new("peers-lacked");
+    let [a, b] = pair(&folder, NOTES).await;
+    a.run("ALTER TABLE notes ADD c text; INSERT INTO notes (id, c) VALUES (1, 'one'), (2, NULL)")
+        .await;
+    b.pull_from(&a, "notes").await;
+    b.wait_for("SELECT count(*) FROM notes", "2").await;
+    b.run("DROP PEER p; DELETE FROM notes WHERE id = 2").await;
+    a.run("UPDATE notes SET c = 'two' WHERE id = 2").await;
+    a.pull_from(&b, "notes").await;
+    let lost = "SELECT string_agg(concat(value, reason), ' ' ORDER BY key) FROM ndb_sync_conflicts";
+    a.wait_for(lost, r#""two"deleted"#).await;
+    b.run("ALTER TABLE notes ADD c text; UPDATE notes SET c = 'late'")
+        .await;
+    a.wait_for(lost, r#""one"overwritten "two"deleted"#).await;
 }
 
 #[tokio::test]

@@ -104,7 +104,10 @@ const ORDERS: &[(&str, &str)] = &[
         "backtracking grammar limits name normalize data_type extension operator unsupported print query \
          word rewrite object select subquery special_call dialect unicode tokens literals statement plpgsql stored",
     ),
-    ("nodedb-client/sync", "digest ledger merge message replica"),
+    (
+        "nodedb-client/sync",
+        "digest ledger peer merge message replica",
+    ),
     (
         "nodedb-types",
         "comment id limits quote name simd sqlstate threshold untrusted_json yield_point access failure acl \

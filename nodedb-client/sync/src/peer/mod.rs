@@ -2,6 +2,7 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | `vector` | the stamp of a write, and version vectors |
 //! | `row` | the state of a row as peers exchange it, and its merge |
 //! | `stamps` | the part of that state which a node stores beside the row, and what a local write does to it |
 //! | `message` | the request of a pull, and its reply |
@@ -13,15 +14,17 @@ mod row;
 mod stamps;
 #[cfg(test)]
 mod tests;
+mod vector;
 
 pub use message::{Column, Digests, Offered, Reply, Request, Wanted};
-pub use row::{Cell, Counter, Loss, Plain, Row, Stamp, Tally};
+pub use row::{Cell, Counter, Loss, Plain, Row, Tally};
 pub use stamps::{Addition, Stamps, Write};
+pub use vector::{Stamp, Vector};
 
 /// Identifies the copy of a table in which a write was made.
 pub type Writer = u64;
 
-/// The most writers of one row. Each takes room in the row's stamps for good.
+/// The most writers that can add to one counter of one row.
 pub const WRITERS_MAX: usize = 1024;
 /// The most buckets in the digests of one pull, for all of its tables together.
 pub const BUCKETS_MAX: usize = 1 << 19;

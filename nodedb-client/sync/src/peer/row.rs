@@ -5,22 +5,18 @@
 //! | [`Row::life`] | the larger one wins, with its cells |
 //! | [`Cell::Value`] | the largest time, writer and value wins |
 //! | [`Cell::Counter`] | for each writer the later sum wins, and the sums add up |
-//! | [`Row::seen`] | the maximum for each writer |
+//! | [`Row::time_us`], [`Row::deleted`] | the maximum |
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{WRITERS_MAX, Writer, sum_max};
+use super::{Stamp, Vector, WRITERS_MAX, Writer, sum_max};
 use crate::Error;
 
 /// Times and lives from a peer may exceed the clock by this much. The limit grows with the clock, so a write that follows
 /// the largest accepted time is accepted too.
 const AHEAD_MAX: u64 = 1 << 62;
-
-/// The time of a write in microseconds since 1970, and its writer. The default is that of a value from before sync.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub struct Stamp(pub u64, pub Writer);
 
 /// The time of a writer's last addition to a counter, and the sum of all its additions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -58,7 +54,11 @@ impl Counter {
         (nearness, self.base)
     }
 
-    fn merge(&mut self, other: &Counter) {
+    fn stamps(&self) -> impl Iterator<Item = Stamp> {
+        (self.tallies.iter()).map(|(writer, tally)| Stamp(tally.0, *writer))
+    }
+
+    fn merge(&mut self, other: &Counter) -> Result<(), Error> {
         if other.rank() > self.rank() {
             self.base = other.base;
         }
@@ -66,15 +66,16 @@ impl Counter {
             let own = self.tallies.entry(*writer).or_insert(*theirs);
             *own = (*own).max(*theirs);
         }
+        check_writers(&self.tallies)
     }
 }
 
 /// The state of one column of a row.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Cell {
-    /// The last write, and its value in the text format.
+    /// The last write, its value in the text format, and the writes of other writers that it has replaced in this column.
     #[serde(rename = "v")]
-    Value(Stamp, Option<String>),
+    Value(Stamp, Option<String>, Vector),
     #[serde(rename = "c")]
     Counter(Counter),
 }
@@ -82,7 +83,7 @@ pub enum Cell {
 impl Cell {
     pub fn plain(&self) -> Plain {
         match self {
-            Cell::Value(_, text) => Plain::Text(text.clone()),
+            Cell::Value(_, text, _) => Plain::Text(text.clone()),
             Cell::Counter(counter) => Plain::Count(counter.value()),
         }
     }
@@ -90,22 +91,32 @@ impl Cell {
     /// Whether both have the same value, whatever their stamps are.
     pub fn has_value_of(&self, other: &Cell) -> bool {
         match (self, other) {
-            (Cell::Value(_, own), Cell::Value(_, theirs)) => own == theirs,
+            (Cell::Value(_, own, _), Cell::Value(_, theirs, _)) => own == theirs,
             (Cell::Counter(own), Cell::Counter(theirs)) => own.value() == theirs.value(),
             _ => false,
         }
     }
 
-    /// The last of the writes that have made its value, among those that `other` has not seen.
-    fn unseen_by(&self, other: &Row) -> Option<Stamp> {
-        let is_unseen = |stamp: &Stamp| !other.has_seen(*stamp);
-        match self {
-            Cell::Value(stamp, _) => Some(*stamp).filter(is_unseen),
-            Cell::Counter(counter) => (counter.tallies.iter())
-                .map(|(writer, tally)| Stamp(tally.0, *writer))
-                .filter(is_unseen)
-                .max(),
+    /// Merges another copy of the cell into this one. Returns the value that loses, if the winner has not replaced it.
+    fn merge(&mut self, other: &Cell) -> Result<Option<(Stamp, Plain)>, Error> {
+        let (own, theirs) = match (&mut *self, other) {
+            (Cell::Counter(own), Cell::Counter(theirs)) => return own.merge(theirs).map(|()| None),
+            (Cell::Value(a, b, c), Cell::Value(x, y, z)) => ((*a, &*b, &*c), (*x, y, z)),
+            _ => return Ok(None),
+        };
+        let is_replaced = theirs > own;
+        let ((lost, text, _), (won, winner, replaced)) = (own.min(theirs), own.max(theirs));
+        let is_conflict = if lost == won {
+            // Two values from before sync. The node that has the loser lists it.
+            is_replaced && text.is_some()
+        } else {
+            lost.1 != won.1 && !replaced.has(lost)
+        };
+        let loss = (is_conflict && text != winner).then(|| (lost, Plain::Text(text.clone())));
+        if is_replaced {
+            self.clone_from(other);
         }
+        Ok(loss)
     }
 }
 
@@ -129,17 +140,24 @@ pub struct Row {
     /// The number of inserts and deletions of the key. The row exists if it is odd.
     #[serde(rename = "n")]
     pub life: u64,
-    /// The version vector: the time of each writer's last write of the row. It only tells which losses are conflicts.
-    #[serde(rename = "s")]
-    pub seen: BTreeMap<Writer, u64>,
+    /// The time of the last write of the row.
+    #[serde(rename = "t")]
+    pub time_us: u64,
+    /// The writes that the deletions of the key have seen.
+    #[serde(rename = "d", default, skip_serializing_if = "Vector::is_empty")]
+    pub deleted: Vector,
     /// Empty for a tombstone.
     #[serde(rename = "c")]
     pub cells: Vec<Cell>,
 }
 
-pub(super) fn too_many_writers() -> Error {
-    let message = format!("a row can be written by at most {WRITERS_MAX} peers");
-    Error::new("54000", message)
+/// Fails with 54000 if a counter has too many writers.
+pub(super) fn check_writers(tallies: &BTreeMap<Writer, Tally>) -> Result<(), Error> {
+    if tallies.len() > WRITERS_MAX {
+        let message = format!("at most {WRITERS_MAX} peers can add to a counter of one row");
+        return Err(Error::new("54000", message));
+    }
+    Ok(())
 }
 
 impl Row {
@@ -147,24 +165,21 @@ impl Row {
         self.life % 2 == 1
     }
 
-    fn has_seen(&self, Stamp(time_us, writer): Stamp) -> bool {
-        time_us <= self.seen.get(&writer).copied().unwrap_or(0)
-    }
-
     /// Checks a row that a peer has sent. `counters` has an entry for each compared column: the largest value if it is a
     /// counter. Fails with 08P01 if no node can have written the row.
     pub fn check(&self, key: usize, counters: &[Option<i128>], now_us: u64) -> Result<(), Error> {
         let number_max = AHEAD_MAX.saturating_add(now_us);
         let is_valid = |(cell, value_max): (&Cell, &Option<i128>)| match (cell, *value_max) {
-            (Cell::Value(stamp, _), None) => self.has_seen(*stamp),
+            (Cell::Value(stamp, _, replaced), None) => {
+                stamp.0 <= self.time_us && replaced.is_within(stamp.0)
+            }
             (Cell::Counter(own), Some(value_max)) => {
                 let is_within = |sum: i128, max: i128| (-max..=max).contains(&sum);
-                let is_tally = |(writer, tally): (&Writer, &Tally)| {
-                    tally.0 > 0
-                        && self.has_seen(Stamp(tally.0, *writer))
-                        && is_within(tally.1, sum_max(value_max))
+                let is_tally = |tally: &Tally| {
+                    (1..=self.time_us).contains(&tally.0) && is_within(tally.1, sum_max(value_max))
                 };
-                own.tallies.iter().all(is_tally)
+                own.tallies.len() <= WRITERS_MAX
+                    && own.tallies.values().all(is_tally)
                     && (own.base).map_or(own.tallies.is_empty(), |base| {
                         is_within(base, value_max.saturating_mul(2))
                     })
@@ -174,8 +189,8 @@ impl Row {
         let cells = if self.exists() { counters.len() } else { 0 };
         if (self.key.len(), self.cells.len()) == (key, cells)
             && (1..=number_max).contains(&self.life)
-            && self.seen.len() <= WRITERS_MAX
-            && self.seen.values().all(|time_us| *time_us <= number_max)
+            && self.time_us <= number_max
+            && self.deleted.is_within(self.time_us)
             && self.cells.iter().zip(counters).all(is_valid)
         {
             Ok(())
@@ -185,33 +200,39 @@ impl Row {
     }
 
     /// Merges another copy of the row into this one. Returns the values of either copy that lose to a write which had not
-    /// seen them. Fails with 54000 if the row would have too many writers, and then changes nothing.
+    /// seen them. Fails with 54000 if a counter would have too many writers. The row must then be discarded.
     pub fn merge(&mut self, other: &Row) -> Result<Vec<Loss>, Error> {
-        let is_new = |writer: &&Writer| !self.seen.contains_key(writer);
-        if self.seen.len() + other.seen.keys().filter(is_new).count() > WRITERS_MAX {
-            return Err(too_many_writers());
-        }
-        let losses = match self.life.cmp(&other.life) {
-            std::cmp::Ordering::Less => {
-                let losses = self.deleted_by(other);
-                self.life = other.life;
-                self.cells.clone_from(&other.cells);
-                losses
+        let mut losses = Vec::new();
+        if self.life < other.life {
+            losses = self.deleted_by(other);
+            self.life = other.life;
+            self.cells.clone_from(&other.cells);
+        } else if self.life > other.life {
+            losses = other.deleted_by(self);
+        } else {
+            for (cell, (own, theirs)) in self.cells.iter_mut().zip(&other.cells).enumerate() {
+                losses.extend(own.merge(theirs)?.map(|(stamp, value)| Loss {
+                    cell,
+                    value,
+                    stamp,
+                    is_deleted: false,
+                }));
             }
-            std::cmp::Ordering::Equal => self.merge_cells(other),
-            std::cmp::Ordering::Greater => other.deleted_by(self),
-        };
-        for (writer, theirs) in &other.seen {
-            let own = self.seen.entry(*writer).or_default();
-            *own = (*own).max(*theirs);
         }
+        self.time_us = self.time_us.max(other.time_us);
+        self.deleted.extend(other.deleted.stamps());
         Ok(losses)
     }
 
-    fn deleted_by(&self, winner: &Row) -> Vec<Loss> {
+    /// Returns the values of this row that the deletions in `winner`, a later life of its key, have not seen.
+    pub fn deleted_by(&self, winner: &Row) -> Vec<Loss> {
+        let is_unseen = |stamp: &Stamp| !winner.deleted.has(*stamp);
         let loss = |(at, cell): (usize, &Cell)| {
-            let stamp = cell.unseen_by(winner)?;
-            (!matches!(cell, Cell::Value(_, None))).then(|| Loss {
+            let stamp = match cell {
+                Cell::Value(stamp, text, _) => text.as_ref().and(Some(*stamp)).filter(is_unseen),
+                Cell::Counter(counter) => counter.stamps().filter(is_unseen).max(),
+            };
+            stamp.map(|stamp| Loss {
                 cell: at,
                 value: cell.plain(),
                 stamp,
@@ -219,38 +240,5 @@ impl Row {
             })
         };
         self.cells.iter().enumerate().filter_map(loss).collect()
-    }
-
-    fn merge_cells(&mut self, other: &Row) -> Vec<Loss> {
-        let (mut cells, mut losses) = (std::mem::take(&mut self.cells), Vec::new());
-        for (at, pair) in cells.iter_mut().zip(&other.cells).enumerate() {
-            let mut lose = |stamp: Stamp, text: &Option<String>| {
-                losses.push(Loss {
-                    cell: at,
-                    value: Plain::Text(text.clone()),
-                    stamp,
-                    is_deleted: false,
-                });
-            };
-            match pair {
-                (Cell::Counter(own), Cell::Counter(theirs)) => own.merge(theirs),
-                (Cell::Value(stamp, text), Cell::Value(their_stamp, their_text)) => {
-                    if (their_stamp, their_text) > (&*stamp, &*text) {
-                        // Values from before sync have the same stamp, which says nothing about who has seen them.
-                        let is_tie = stamp == their_stamp && text.is_some();
-                        if text != their_text && (is_tie || !other.has_seen(*stamp)) {
-                            lose(*stamp, text);
-                        }
-                        *stamp = *their_stamp;
-                        text.clone_from(their_text);
-                    } else if text != their_text && !self.has_seen(*their_stamp) {
-                        lose(*their_stamp, their_text);
-                    }
-                }
-                _ => {}
-            }
-        }
-        self.cells = cells;
-        losses
     }
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::row::too_many_writers;
-use super::{Cell, Counter, Plain, Row, Stamp, Tally, WRITERS_MAX, Writer, sum_max};
-use crate::merge::Field;
+use super::row::check_writers;
+use super::{Cell, Counter, Plain, Row, Stamp, Tally, Vector, Writer, sum_max};
 use crate::{Error, Op};
+
+/// The position of a column, which stays when the column is renamed.
+type Field = usize;
 
 /// What a write adds to a counter, in the counter's smallest unit.
 #[derive(Clone, Copy, Debug)]
@@ -35,12 +37,14 @@ pub struct Write {
 pub struct Stamps {
     #[serde(rename = "n")]
     life: u64,
-    #[serde(rename = "s")]
-    seen: BTreeMap<Writer, u64>,
-    /// The last write of each column. No column is in two of them.
+    #[serde(rename = "t")]
+    time_us: u64,
+    #[serde(rename = "d", default, skip_serializing_if = "Vector::is_empty")]
+    deleted: Vector,
+    /// The last write of each column, with the writes that it has replaced. No column is in two of them.
     #[serde(rename = "w", default, skip_serializing_if = "Vec::is_empty")]
-    writes: Vec<(Stamp, Vec<Field>)>,
-    #[serde(rename = "t", default, skip_serializing_if = "BTreeMap::is_empty")]
+    writes: Vec<(Stamp, Vector, Vec<Field>)>,
+    #[serde(rename = "s", default, skip_serializing_if = "BTreeMap::is_empty")]
     tallies: BTreeMap<Field, BTreeMap<Writer, Tally>>,
     /// The key of a tombstone, which has no row to take it from.
     #[serde(rename = "k", default, skip_serializing_if = "Vec::is_empty")]
@@ -62,7 +66,8 @@ impl Stamps {
         Row {
             key,
             life: self.life.next_multiple_of(2),
-            seen: self.seen.clone(),
+            time_us: self.time_us,
+            deleted: self.deleted.clone(),
             cells: Vec::new(),
         }
     }
@@ -71,8 +76,8 @@ impl Stamps {
     pub fn present(&self, key: Vec<String>, values: Vec<(Field, Plain)>) -> Row {
         let cell = |(field, value): (Field, Plain)| match value {
             Plain::Text(text) => {
-                let write = self.writes.iter().find(|(_, all)| all.contains(&field));
-                Cell::Value(write.map(|(stamp, _)| *stamp).unwrap_or_default(), text)
+                let (stamp, replaced) = self.write_of(field);
+                Cell::Value(stamp, text, replaced)
             }
             Plain::Count(value) => {
                 let tallies = self.tallies.get(&field).filter(|_| value.is_some());
@@ -85,7 +90,8 @@ impl Stamps {
         Row {
             key,
             life: self.life | 1,
-            seen: self.seen.clone(),
+            time_us: self.time_us,
+            deleted: self.deleted.clone(),
             cells: values.into_iter().map(cell).collect(),
         }
     }
@@ -96,20 +102,16 @@ impl Stamps {
         if row.life != self.life {
             self.begin_life(row.life);
         }
-        self.seen.clone_from(&row.seen);
+        self.time_us = row.time_us;
+        self.deleted.clone_from(&row.deleted);
         if !row.exists() {
             self.key.clone_from(&row.key);
         }
         self.forget(fields);
         for (field, cell) in fields.iter().zip(&row.cells) {
             match cell {
-                Cell::Value(Stamp(0, _), _) => {}
-                Cell::Value(stamp, _) => {
-                    match self.writes.iter_mut().find(|(own, _)| own == stamp) {
-                        Some((_, all)) => all.push(*field),
-                        None => self.writes.push((*stamp, vec![*field])),
-                    }
-                }
+                Cell::Value(Stamp(0, _), ..) => {}
+                Cell::Value(stamp, _, replaced) => self.add_write(*field, *stamp, replaced),
                 Cell::Counter(counter) if counter.tallies.is_empty() => {}
                 Cell::Counter(counter) => {
                     self.tallies.insert(*field, counter.tallies.clone());
@@ -118,12 +120,36 @@ impl Stamps {
         }
     }
 
+    fn write_of(&self, field: Field) -> (Stamp, Vector) {
+        let write = self.writes.iter().find(|(.., all)| all.contains(&field));
+        write.map_or_else(Default::default, |(stamp, replaced, _)| {
+            (*stamp, replaced.clone())
+        })
+    }
+
+    fn add_write(&mut self, field: Field, stamp: Stamp, replaced: &Vector) {
+        match (self.writes.iter_mut()).find(|own| (own.0, &own.1) == (stamp, replaced)) {
+            Some((.., all)) => all.push(field),
+            None => self.writes.push((stamp, replaced.clone(), vec![field])),
+        }
+    }
+
     fn begin_life(&mut self, life: u64) {
         *self = Stamps {
             life,
-            seen: std::mem::take(&mut self.seen),
+            time_us: self.time_us,
+            deleted: std::mem::take(&mut self.deleted),
             ..Stamps::default()
         };
+    }
+
+    /// Notes that a deletion has seen all writes of the present life.
+    fn note_deleted(&mut self) {
+        for (stamp, replaced, _) in &self.writes {
+            self.deleted.extend(replaced.stamps().chain([*stamp]));
+        }
+        let tallies = self.tallies.values().flatten();
+        (self.deleted).extend(tallies.map(|(writer, tally)| Stamp(tally.0, *writer)));
     }
 
     fn forget(&mut self, fields: &[Field]) {
@@ -132,7 +158,7 @@ impl Stamps {
     }
 
     fn forget_writes(&mut self, fields: &[Field]) {
-        self.writes.retain_mut(|(_, own)| {
+        self.writes.retain_mut(|(.., own)| {
             own.retain(|field| !fields.contains(field));
             !own.is_empty()
         });
@@ -141,27 +167,28 @@ impl Stamps {
     /// Records a local write. Its time is later than that of every write of the row that this node has seen, whatever
     /// the clock says.
     ///
-    /// Fails with 54000 if the row has too many writers, and with 22003 if the writer's sum in a counter is too large. The
+    /// Fails with 54000 if a counter has too many writers, and with 22003 if the writer's sum in one is too large. The
     /// stamps must then be discarded.
     pub fn write(&mut self, write: &Write, now_us: u64) -> Result<(), Error> {
-        let latest_us = self.seen.values().copied().max().unwrap_or(0);
-        let time_us = now_us.max(latest_us + 1);
-        self.seen.insert(write.writer, time_us);
-        if self.seen.len() > WRITERS_MAX {
-            return Err(too_many_writers());
-        }
+        let time_us = now_us.max(self.time_us + 1);
+        self.time_us = time_us;
         match write.op {
             Op::Insert => self.begin_life(self.life.next_multiple_of(2) + 1),
             Op::Update => self.life |= 1,
             Op::Delete => {
+                self.note_deleted();
                 self.begin_life((self.life | 1) + 1);
                 self.key.clone_from(&write.key);
             }
         }
-        if !write.fields.is_empty() {
-            self.forget(&write.fields);
-            let stamp = Stamp(time_us, write.writer);
-            self.writes.push((stamp, write.fields.clone()));
+        let replaced = Vec::from_iter(write.fields.iter().map(|field| {
+            let ((old, earlier), mut all) = (self.write_of(*field), Vector::default());
+            all.extend((earlier.stamps().chain([old])).filter(|own| own.1 != write.writer));
+            all
+        }));
+        self.forget(&write.fields);
+        for (field, replaced) in write.fields.iter().zip(&replaced) {
+            self.add_write(*field, Stamp(time_us, write.writer), replaced);
         }
         for addition in &write.additions {
             self.forget_writes(&[addition.field]);
@@ -173,6 +200,7 @@ impl Stamps {
                 let message = "the additions of this node to a counter are out of range";
                 return Err(Error::new("22003", message));
             }
+            check_writers(tallies)?;
         }
         Ok(())
     }

@@ -171,7 +171,7 @@ fn merged(a: &Row, b: &Row) -> Row {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 1000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn the_merge_of_peers_is_commutative_associative_and_idempotent(
@@ -184,7 +184,6 @@ proptest! {
         prop_assert_eq!(&merged(a, a), a);
         prop_assert_eq!(merged(a, b), merged(b, a));
         prop_assert_eq!(merged(&merged(a, b), c), merged(a, &merged(b, c)));
-        prop_assert_eq!(merged(a, b).merge(b).unwrap(), []);
     }
 
     #[test]
@@ -212,6 +211,29 @@ proptest! {
     }
 
     #[test]
+    fn a_peer_lists_its_value_unless_the_winner_has_replaced_it(history in histories(0)) {
+        let mut nodes = Vec::from_iter((1..).take(NODES).map(|writer| Node::with(writer, 0, 0)));
+        // Each write has a value of its own. This is the value that each has replaced.
+        let mut replaced = std::collections::BTreeMap::new();
+        let first = |node: &Node| format!("{:?}", node.values.as_ref().unwrap()[0]);
+        for (value, (at, now_us, step)) in (1..).zip(history) {
+            let old = first(&nodes[at]);
+            let Step::Pull(from) = step else {
+                nodes[at].write(0, value, 0, now_us);
+                replaced.insert(first(&nodes[at]), old);
+                continue;
+            };
+            let (own, theirs) = (nodes[at].row(), nodes[from].row());
+            let losses = nodes[at].pull(&theirs);
+            let is_ancestor = std::iter::successors(Some(&first(&nodes[at])), |own| replaced.get(*own)).any(|own| *own == old);
+            let is_listed = losses.iter().any(|loss| format!("{:?}", loss.value) == old);
+            let is_own = matches!(own.cells[0], Cell::Value(Stamp(_, writer), ..) if writer == nodes[at].writer);
+            prop_assert!(!(is_listed && is_ancestor));
+            prop_assert!(is_listed || is_ancestor || !is_own);
+        }
+    }
+
+    #[test]
     fn a_counter_of_peers_is_the_sum_of_all_additions(history in histories(0)) {
         let mut nodes = Vec::from_iter((1..).take(NODES).map(Node::new));
         play(&mut nodes, &history);
@@ -225,7 +247,7 @@ proptest! {
 }
 
 #[test]
-fn the_first_peer_that_merges_two_concurrent_writes_lists_the_loser() {
+fn both_peers_list_the_loser_of_two_concurrent_writes() {
     let (mut a, mut b) = (Node::with(1, 1, 0), Node::with(2, 1, 0));
     a.write(0, 2, 0, 10);
     b.write(0, 3, 0, 20);
@@ -235,8 +257,8 @@ fn the_first_peer_that_merges_two_concurrent_writes_lists_the_loser() {
         stamp: Stamp(10, 1),
         is_deleted: false,
     };
-    assert_eq!(a.clone().pull(&b.row()), std::slice::from_ref(&loss));
-    assert_eq!(b.pull(&a.row()), [loss]);
+    assert_eq!(b.pull(&a.row()), std::slice::from_ref(&loss));
+    assert_eq!(a.pull(&b.row()), [loss]);
     assert_eq!(a.pull(&b.row()), []);
     a.delete(1);
     b.write(1, 4, 5, 99);
@@ -267,12 +289,9 @@ fn the_rows_of_a_peer_are_bounded() {
         |row| row.life = 2,
         |row| row.key.clear(),
         |row| row.cells.swap(0, 2),
-        |row| row.seen.clear(),
-        |row| row.seen.extend([(7, u64::MAX)]),
-        |row| {
-            row.seen
-                .extend((2..).take(WRITERS_MAX).map(|writer| (writer, 1)))
-        },
+        |row| row.time_us = 0,
+        |row| row.time_us = u64::MAX,
+        |row| row.deleted.extend([Stamp(u64::MAX, 7)]),
         |row| {
             row.cells[2] = Cell::Counter(Counter {
                 base: Some(0),

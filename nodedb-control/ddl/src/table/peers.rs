@@ -11,7 +11,7 @@ use nodedb_transaction::catalog::peer::{CounterType, PEERS_VERSION};
 use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::schema::Identity;
-use nodedb_types::{Collection, Column, DataType, Failure, Index, Result};
+use nodedb_types::{Collection, Column, DataType, Failure, Index, Result, SqlState};
 
 use crate::change::DdlContext;
 use crate::replication_history::changed_tables;
@@ -129,6 +129,19 @@ fn check(ddl: &DdlContext, old: Option<&Collection>, table: &Arc<Collection>) ->
     let Some(old) = old.filter(|old| old.properties.has_peers()) else {
         return Ok(());
     };
+    // Peers match tables by name, so a new name would select another table of the peer.
+    let is_shared = || {
+        catalog
+            .all_peers()
+            .any(|own| own.tables.contains(&table.first_id()))
+    };
+    if old.name != table.name && !ddl.who().is_superuser && is_shared() {
+        let message = format!(
+            "must be superuser to rename or move table \"{}\", which a peer shares",
+            old.name
+        );
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
     // The sums in the stamps are in the units of the old type.
     let changes_type = |at: usize| {
         let both = CounterType::of(old, at).zip(CounterType::of(table, at));

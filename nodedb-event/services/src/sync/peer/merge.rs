@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::budget::account::Charge;
+use nodedb_bridge::plan::RowWrite;
 use nodedb_control::session::Session;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -33,13 +34,14 @@ use super::outcome::{Incoming, Outcome};
 use super::table::{Compared, Stored};
 use super::{NS_PER_MS, ROW_BYTES, compute, malformed, node_session};
 use crate::json_size::decoded_bytes;
-use crate::sync::change::conflict_row;
 use crate::sync::{column, has_key, next_command};
 
 /// The tries of one merge, before its failure is shown.
 const ATTEMPTS_MAX: u32 = 6;
 /// Every so many attempts lock whole tables.
 const TABLE_LOCK_EVERY: u32 = 3;
+/// Ends a statement whose checks or generated columns do not. Other merges wait for this one.
+const STATEMENT_TIMEOUT: &str = "30s";
 /// A page ends with the line that exceeds this size.
 const PAGE_BYTES: usize = 1 << 20;
 /// The parser may need many times the size of a line. From this size on, that memory is charged first.
@@ -67,6 +69,7 @@ pub(super) async fn merge(
     loop {
         let guard = turn.lock().await;
         let mut session = node_session(worker)?;
+        session.set("statement_timeout", Some(STATEMENT_TIMEOUT), false)?;
         let locks_tables = attempt % TABLE_LOCK_EVERY == 0;
         let failure = match Box::pin(run(&mut session, received, locks_tables, is_current)).await {
             Ok(changed) => return session.commit_block().await.map(|()| changed),
@@ -170,7 +173,8 @@ async fn merge_page(
         Ok(Arc::<[Incoming]>::from(page))
     });
     let page = page.await?;
-    let mut outcomes = decide(session, compared, (&page, bytes), (0..page.len()).collect()).await?;
+    let all = (0..page.len()).collect();
+    let (mut outcomes, mut conflicts) = decide(session, compared, (&page, bytes), all).await?;
     let stored = Vec::from_iter(
         outcomes
             .extract_if(.., |own| own.has_row)
@@ -181,8 +185,17 @@ async fn merge_page(
         let keys = keys.collect::<Result<Vec<_>>>()?;
         let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
         write::sync::lock(&next_command(session), &compared.table, &keys).await?;
-        outcomes.extend(decide(session, compared, (&page, bytes), stored).await?);
+        conflicts.retain(|(index, _)| stored.binary_search(index).is_err());
+        let again = decide(session, compared, (&page, bytes), stored).await?;
+        outcomes.extend(again.0);
+        conflicts.extend(again.1);
     }
+    let (context, conflicts) = (
+        next_command(session),
+        conflicts.into_iter().map(|(_, row)| row),
+    );
+    write::sync::put(&context, context.require_command()?, conflicts.collect()).await?;
+    drop(context);
     let changed = outcomes.len() as u64;
     if changed > 0 {
         store(session, compared, outcomes).await?;
@@ -190,26 +203,29 @@ async fn merge_page(
     Ok(changed)
 }
 
-/// Reads the rows at these indexes of a page, and returns the changes to them.
+/// Reads the rows at these indexes of a page, and returns the changes to them, and the conflicts with their indexes.
 async fn decide(
     session: &Session,
     compared: &Arc<Compared>,
     (page, bytes): (&Arc<[Incoming]>, usize),
     indexes: Vec<usize>,
-) -> Result<Vec<Outcome>> {
+) -> Result<(Vec<Outcome>, Vec<(usize, RowWrite)>)> {
     let keys = indexes.iter().map(|at| page[*at].key.clone()).collect();
     let stored = compared.look_up(session, keys).await?;
     let bytes = bytes + stored.iter().map(Stored::bytes).sum::<usize>();
     let (compared, page, now_us) = (compared.clone(), page.clone(), now_us(session.worker()));
     compute(session, bytes, move || {
-        let outcome = |(at, stored): (usize, Stored)| {
-            Outcome::new(&compared, (at, &page[at]), stored, now_us).transpose()
-        };
-        indexes
-            .into_iter()
-            .zip(stored)
-            .filter_map(outcome)
-            .collect()
+        let (mut outcomes, mut conflicts) = (Vec::new(), Vec::new());
+        for (at, stored) in indexes.into_iter().zip(stored) {
+            outcomes.extend(Outcome::new(
+                &compared,
+                (at, &page[at]),
+                stored,
+                now_us,
+                &mut conflicts,
+            )?);
+        }
+        Ok((outcomes, conflicts))
     })
     .await
 }
@@ -218,15 +234,12 @@ async fn store(session: &mut Session, compared: &Compared, outcomes: Vec<Outcome
     let table = &*compared.table;
     let (mut deleted, mut inserted, mut updated) =
         (Vec::new(), Vec::new(), BTreeMap::<_, Vec<_>>::new());
-    let (mut merged, mut conflicts) = (Vec::new(), Vec::new());
+    let mut merged = Vec::new();
     for outcome in outcomes {
         deleted.extend(outcome.deletes.then(|| outcome.merged.key.clone()));
         inserted.extend(outcome.insert);
         if let Some((changed, values)) = outcome.update {
             updated.entry(changed).or_default().push(values);
-        }
-        for conflict in &outcome.conflicts {
-            conflicts.push(conflict_row(session, table, conflict)?);
         }
         merged.push(outcome.merged);
     }
@@ -240,9 +253,7 @@ async fn store(session: &mut Session, compared: &Compared, outcomes: Vec<Outcome
         let statement = |rows| upsert(table, &compared.selected, &changed, rows);
         write_rows(session, table, values, &statement).await?;
     }
-    let context = next_command(session);
-    write::peer::store_merged(&context, table, merged).await?;
-    write::sync::put(&context, context.require_command()?, conflicts).await
+    write::peer::store_merged(&next_command(session), table, merged).await
 }
 
 fn delete(table: &Collection, rows: usize) -> Sql {

@@ -1,11 +1,15 @@
 //! What the merge of one row writes: the row, its stamps and its conflicts (M4).
 
+use nodedb_bridge::plan::{OnConflict, RowWrite};
 use nodedb_sync::merge::Stamps;
 use nodedb_sync::peer::{Cell, Loss, Row};
-use nodedb_transaction::catalog::sync::Conflict;
+use nodedb_sync::to_json;
+use nodedb_transaction::catalog::sync::{Conflict, Kind};
+use nodedb_transaction::persist::sync::Entry;
 use nodedb_transaction::write::peer::Merged;
 use nodedb_transaction::write::sync::stamps_entry;
 use nodedb_types::{Result, Value, json, key};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::malformed;
 use super::table::{Compared, Stored};
@@ -24,8 +28,7 @@ impl Incoming {
     /// Parses a line of a reply. Fails with 08P01 if it is no valid row.
     pub fn parse(compared: &Compared, line: &[u8], now_us: u64) -> Result<Incoming> {
         let row: Row = serde_json::from_slice(line).map_err(|_| malformed())?;
-        let counters =
-            Vec::from_iter((compared.counters.iter()).map(|own| own.map(|own| own.value_max)));
+        let counters = compared.counter_limits();
         let columns = &compared.table.key;
         row.check(columns.len(), &counters, now_us)
             .map_err(failure_of)?;
@@ -48,20 +51,29 @@ pub(super) struct Outcome {
     /// The positions of the changed columns, and the row's new values in the columns [`Compared::selected`].
     pub update: Option<(Vec<usize>, Vec<Value>)>,
     pub merged: Merged,
-    pub conflicts: Vec<Conflict>,
 }
 
 impl Outcome {
-    /// Merges a peer's row into the stored one. Returns `None` if that changes nothing.
+    /// Merges a peer's row into the stored one. Returns `None` if that changes nothing. The values that lose are added to
+    /// `conflicts` in either case.
     pub fn new(
         compared: &Compared,
         (index, theirs): (usize, &Incoming),
         stored: Stored,
         now_us: u64,
+        conflicts: &mut Vec<(usize, RowWrite)>,
     ) -> Result<Option<Outcome>> {
-        let (old, mut stamps) = compared.state(&stored)?;
+        let (old, mut stamps) = compared.state(&stored, compared.fields.len())?;
         let mut new = old.clone();
-        let losses = new.merge(&theirs.row).map_err(failure_of)?;
+        let mut losses = new.merge(&theirs.row).map_err(failure_of)?;
+        if old.exists() && new.life > old.life {
+            // The deletion also takes the columns that the peer lacks.
+            let (whole, _) = compared.state(&stored, compared.selected.len())?;
+            losses = whole.deleted_by(&theirs.row);
+        }
+        for loss in &losses {
+            conflicts.push((index, conflict(compared, &stored.key, loss, now_us)?));
+        }
         if new == old {
             return Ok(None);
         }
@@ -96,16 +108,12 @@ impl Outcome {
             ),
         }
         stamps.peers.store(&new, &compared.fields);
-        let conflicts = losses
-            .iter()
-            .map(|loss| conflict(compared, &stored.key, loss));
         Ok(Some(Outcome {
             index,
             has_row: old.exists(),
             deletes: old.exists() && new.life != old.life,
             insert,
             update,
-            conflicts: conflicts.collect::<Result<_>>()?,
             merged: Merged {
                 stamps: stamps_entry(compared.stamps_key(&stored.key)?, &stamps),
                 read: stored.stamps.map(|entry| entry.data),
@@ -126,7 +134,9 @@ fn begin_life(stamps: &mut Stamps, inserted: Option<&Vec<usize>>, now_us: u64) {
     }
 }
 
-fn conflict(compared: &Compared, key: &[Value], loss: &Loss) -> Result<Conflict> {
+/// Builds the row that lists a loss. A peer sends its losing value until it has the winner, so the row's key identifies the
+/// loss, and the row is written only once.
+fn conflict(compared: &Compared, key: &[Value], loss: &Loss, now_us: u64) -> Result<RowWrite> {
     let (table, value) = (&compared.table, compared.value(loss.cell, &loss.value)?);
     let names = table.key.iter().map(|at| &*table.columns[*at].name);
     let mut written = String::new();
@@ -136,9 +146,9 @@ fn conflict(compared: &Compared, key: &[Value], loss: &Loss) -> Result<Conflict>
     } else {
         "overwritten"
     };
-    Ok(Conflict {
+    let conflict = Conflict {
         key: json::object(names.zip(key)),
-        column: Some(compared.fields[loss.cell]),
+        column: Some(compared.position(loss.cell)),
         value: (!value.is_null()).then_some(written),
         reason: reason.to_owned(),
         replica: format!("{:016x}", loss.stamp.1),
@@ -146,5 +156,11 @@ fn conflict(compared: &Compared, key: &[Value], loss: &Loss) -> Result<Conflict>
         is_pushed: false,
         written_us: loss.stamp.0,
         detail: None,
-    })
+    };
+    let hash = xxh3_128(
+        to_json(&(&conflict.key, conflict.column, &conflict.value, loss.stamp)).as_bytes(),
+    );
+    let rest = [&loss.stamp.0.to_be_bytes()[..], &hash.to_be_bytes()].concat();
+    let key = Kind::Conflict.key(compared.database, table.first_id(), &rest);
+    Entry::new(key, now_us, true, &conflict).insert(OnConflict::Nothing)
 }

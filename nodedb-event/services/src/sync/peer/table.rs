@@ -108,11 +108,11 @@ impl Line {
 /// A table with the columns that two peers have in common.
 pub(super) struct Compared {
     pub table: Arc<Collection>,
-    database: DatabaseId,
+    pub database: DatabaseId,
     /// The position of each cell's column.
     pub fields: Vec<usize>,
-    /// For each cell: its type, if it is a counter.
-    pub counters: Vec<Option<CounterType>>,
+    /// For each selected column outside of the key: its type, if it is a counter.
+    counters: Vec<Option<CounterType>>,
     /// The key, the `fields`, and then the other shared columns.
     pub selected: Vec<usize>,
 }
@@ -122,13 +122,28 @@ impl Compared {
         let others = fields_of(&table)
             .into_iter()
             .filter(|at| !fields.contains(at));
+        let selected = Vec::from_iter(table.key.iter().chain(&fields).copied().chain(others));
+        let counters = selected[table.key.len()..]
+            .iter()
+            .map(|at| CounterType::of(&table, *at));
         Arc::new(Compared {
             database,
-            counters: Vec::from_iter(fields.iter().map(|at| CounterType::of(&table, *at))),
-            selected: Vec::from_iter(table.key.iter().chain(&fields).copied().chain(others)),
+            counters: counters.collect(),
+            selected,
             fields,
             table,
         })
+    }
+
+    /// Returns the position of a cell's column. The cells after the compared ones are those of the other shared columns.
+    pub fn position(&self, cell: usize) -> usize {
+        self.selected[self.table.key.len() + cell]
+    }
+
+    /// Returns for each compared column its largest value, if it is a counter.
+    pub fn counter_limits(&self) -> Vec<Option<i128>> {
+        let counters = self.counters[..self.fields.len()].iter();
+        counters.map(|own| own.map(|own| own.value_max)).collect()
     }
 
     fn types(&self) -> Vec<DataType> {
@@ -140,21 +155,19 @@ impl Compared {
         Ok(stamps_key(self.database, &self.table, &key::of_all(key)?))
     }
 
-    /// Returns the state of a key, and its stamps.
-    pub fn state(&self, stored: &Stored) -> Result<(Row, Stamps)> {
+    /// Returns the state of a key in the first `cells` selected columns after the key, and its stamps.
+    pub fn state(&self, stored: &Stored, cells: usize) -> Result<(Row, Stamps)> {
         let stamps: Stamps =
             (stored.stamps.as_ref()).map_or_else(|| Ok(Stamps::default()), Entry::parse)?;
         let key = key_texts(&stored.key);
         let Some(values) = &stored.values else {
             return Ok((stamps.peers.absent(key), stamps));
         };
-        let mut plain = Vec::with_capacity(self.fields.len());
-        for ((at, counter), value) in
-            (self.fields.iter().zip(&self.counters)).zip(&values[key.len()..])
-        {
+        let mut plain = Vec::with_capacity(cells);
+        for (cell, value) in values[key.len()..].iter().take(cells).enumerate() {
             plain.push((
-                *at,
-                match counter {
+                self.position(cell),
+                match self.counters[cell] {
                     Some(counter) => Plain::Count(counter.units(value)?),
                     None => Plain::Text((!value.is_null()).then(|| formatted(value))),
                 },
@@ -167,7 +180,7 @@ impl Compared {
     pub fn value(&self, cell: usize, plain: &Plain) -> Result<Value> {
         match (plain, self.counters[cell]) {
             (Plain::Count(units), Some(counter)) => counter.value(*units),
-            (Plain::Text(Some(written)), _) => self.parse(self.fields[cell], written),
+            (Plain::Text(Some(written)), _) => self.parse(self.position(cell), written),
             _ => Ok(Value::Null),
         }
     }
@@ -236,7 +249,7 @@ impl Compared {
         compute(session, bytes, move || {
             let mut lines = Vec::with_capacity(all.len());
             for stored in &all {
-                let (row, _) = this.state(stored)?;
+                let (row, _) = this.state(stored, this.fields.len())?;
                 lines.extend((row.life > 0).then(|| Line::new(&row)));
             }
             Ok(lines)
