@@ -257,6 +257,26 @@ async fn losses_are_listed_in_a_column_that_a_peer_has_lacked() {
 }
 
 #[tokio::test]
+async fn neither_a_name_nor_a_large_loser_stops_a_merge() {
+    let folder = Folder::new("peers-awkward");
+    let [a, b] = pair(&folder, &NOTES.replace("notes", "excluded")).await;
+    a.run("INSERT INTO excluded VALUES (1, repeat(chr(1), 3000000), '', 1000)")
+        .await;
+    b.run("INSERT INTO excluded VALUES (1, 'later', '')").await;
+    a.pull_from(&b, "excluded").await;
+    a.wait_for("SELECT max(reason) FROM ndb_sync_conflicts", "not kept")
+        .await;
+    b.pull_from(&a, "excluded").await;
+    b.wait_for("SELECT n FROM excluded", "1000").await;
+    // The sums stay while the column is no counter.
+    a.run("ALTER TABLE excluded RESET (sync_counters); UPDATE excluded SET n = 0; UPDATE excluded SET n = 1000").await;
+    a.run("ALTER TABLE excluded SET (sync_counters = 'n'); UPDATE excluded SET n = n + 1")
+        .await;
+    b.wait_for("SELECT concat(a, n) FROM excluded", "later1001")
+        .await;
+}
+
+#[tokio::test]
 async fn a_restored_copy_is_a_new_writer_and_holds_its_peers() {
     let folder = Folder::new("peers-restore");
     let [a, b] = pair(&folder, NOTES).await;

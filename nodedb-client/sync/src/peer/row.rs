@@ -7,6 +7,7 @@
 //! | [`Cell::Counter`] | for each writer the later sum wins, and the sums add up |
 //! | [`Row::time_us`], [`Row::deleted`] | the maximum |
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,10 @@ pub struct Counter {
     /// The part of the value that no writer has added, such as the value from before sync.
     #[serde(rename = "b")]
     pub base: Option<i128>,
+    /// When the copy of the table that has first added to this base began to be shared. It is 0 without additions, and for
+    /// the base of an insert.
+    #[serde(rename = "s")]
+    pub since: u64,
     #[serde(rename = "t")]
     pub tallies: BTreeMap<Writer, Tally>,
 }
@@ -47,11 +52,9 @@ impl Counter {
     }
 
     /// Orders the bases of two copies. A copy that was loaded from a dump has the additions of the original in its base.
-    /// They must not count twice, so a base with additions wins over one without, and then the one nearer to zero.
-    fn rank(&self) -> (Option<std::cmp::Reverse<u128>>, Option<i128>) {
-        let added_to = self.base.filter(|_| !self.tallies.is_empty());
-        let nearness = added_to.map(|base| std::cmp::Reverse(base.unsigned_abs()));
-        (nearness, self.base)
+    /// They must not count twice, so a base with additions wins over one without, and then the older one.
+    fn rank(&self) -> (bool, Reverse<u64>, Option<i128>) {
+        (!self.tallies.is_empty(), Reverse(self.since), self.base)
     }
 
     fn stamps(&self) -> impl Iterator<Item = Stamp> {
@@ -60,7 +63,7 @@ impl Counter {
 
     fn merge(&mut self, other: &Counter) -> Result<(), Error> {
         if other.rank() > self.rank() {
-            self.base = other.base;
+            (self.base, self.since) = (other.base, other.since);
         }
         for (writer, theirs) in &other.tallies {
             let own = self.tallies.entry(*writer).or_insert(*theirs);
@@ -179,6 +182,7 @@ impl Row {
                     (1..=self.time_us).contains(&tally.0) && is_within(tally.1, sum_max(value_max))
                 };
                 own.tallies.len() <= WRITERS_MAX
+                    && (own.since == 0 || !own.tallies.is_empty())
                     && own.tallies.values().all(is_tally)
                     && (own.base).map_or(own.tallies.is_empty(), |base| {
                         is_within(base, value_max.saturating_mul(2))

@@ -18,6 +18,8 @@ pub struct Addition {
     pub amount: i128,
     /// The largest value of the counter's column.
     pub value_max: i128,
+    /// The [`Counter::since`] of a counter that has no additions yet.
+    pub since: u64,
 }
 
 /// A local write of one row.
@@ -44,8 +46,9 @@ pub struct Stamps {
     /// The last write of each column, with the writes that it has replaced. No column is in two of them.
     #[serde(rename = "w", default, skip_serializing_if = "Vec::is_empty")]
     writes: Vec<(Stamp, Vector, Vec<Field>)>,
+    /// For each counter its [`Counter::since`] and its sums. They stay while the column is no counter.
     #[serde(rename = "s", default, skip_serializing_if = "BTreeMap::is_empty")]
-    tallies: BTreeMap<Field, BTreeMap<Writer, Tally>>,
+    tallies: BTreeMap<Field, (u64, BTreeMap<Writer, Tally>)>,
     /// The key of a tombstone, which has no row to take it from.
     #[serde(rename = "k", default, skip_serializing_if = "Vec::is_empty")]
     key: Vec<String>,
@@ -81,10 +84,14 @@ impl Stamps {
             }
             Plain::Count(value) => {
                 let tallies = self.tallies.get(&field).filter(|_| value.is_some());
-                let tallies = tallies.cloned().unwrap_or_default();
+                let (since, tallies) = tallies.cloned().unwrap_or_default();
                 let sums = tallies.values().map(|tally| tally.1);
                 let base = value.map(|value| sums.fold(value, i128::saturating_sub));
-                Cell::Counter(Counter { base, tallies })
+                Cell::Counter(Counter {
+                    base,
+                    since,
+                    tallies,
+                })
             }
         };
         Row {
@@ -107,14 +114,15 @@ impl Stamps {
         if !row.exists() {
             self.key.clone_from(&row.key);
         }
-        self.forget(fields);
+        self.forget_writes(fields);
         for (field, cell) in fields.iter().zip(&row.cells) {
             match cell {
                 Cell::Value(Stamp(0, _), ..) => {}
                 Cell::Value(stamp, _, replaced) => self.add_write(*field, *stamp, replaced),
                 Cell::Counter(counter) if counter.tallies.is_empty() => {}
                 Cell::Counter(counter) => {
-                    self.tallies.insert(*field, counter.tallies.clone());
+                    self.tallies
+                        .insert(*field, (counter.since, counter.tallies.clone()));
                 }
             }
         }
@@ -148,13 +156,8 @@ impl Stamps {
         for (stamp, replaced, _) in &self.writes {
             self.deleted.extend(replaced.stamps().chain([*stamp]));
         }
-        let tallies = self.tallies.values().flatten();
+        let tallies = self.tallies.values().flat_map(|(_, all)| all);
         (self.deleted).extend(tallies.map(|(writer, tally)| Stamp(tally.0, *writer)));
-    }
-
-    fn forget(&mut self, fields: &[Field]) {
-        self.tallies.retain(|field, _| !fields.contains(field));
-        self.forget_writes(fields);
     }
 
     fn forget_writes(&mut self, fields: &[Field]) {
@@ -186,13 +189,14 @@ impl Stamps {
             all.extend((earlier.stamps().chain([old])).filter(|own| own.1 != write.writer));
             all
         }));
-        self.forget(&write.fields);
+        self.forget_writes(&write.fields);
         for (field, replaced) in write.fields.iter().zip(&replaced) {
             self.add_write(*field, Stamp(time_us, write.writer), replaced);
         }
         for addition in &write.additions {
             self.forget_writes(&[addition.field]);
-            let tallies = self.tallies.entry(addition.field).or_default();
+            let first = || (addition.since, BTreeMap::new());
+            let (_, tallies) = self.tallies.entry(addition.field).or_insert_with(first);
             let own = tallies.entry(write.writer).or_default();
             *own = Tally(time_us, own.1.saturating_add(addition.amount));
             let max = sum_max(addition.value_max);

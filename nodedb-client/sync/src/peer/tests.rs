@@ -70,6 +70,7 @@ impl Node {
             field: FIELDS[2],
             amount,
             value_max: VALUE_MAX,
+            since: if op == Op::Insert { 0 } else { self.writer },
         };
         let write = Write {
             op,
@@ -271,12 +272,18 @@ fn both_peers_list_the_loser_of_two_concurrent_writes() {
 
 #[test]
 fn a_peer_from_a_dump_does_not_count_twice() {
-    for (amount, added) in [(10, 0), (10, 1), (-10, 1)] {
-        let (mut original, mut loaded) = (Node::new(1), Node::with(2, 1, amount));
+    for (base, amount, added) in [
+        (0, 10, 0),
+        (0, 10, 1),
+        (0, -10, 1),
+        (100, -30, -1),
+        (100, -100, 5),
+    ] {
+        let (mut original, mut loaded) = (Node::with(1, 1, base), Node::with(2, 1, base + amount));
         original.write(0, 1, amount, 5);
         loaded.write(0, 2, added, 5);
         original.pull(&loaded.row());
-        assert_eq!(original.count(), Some(amount + added));
+        assert_eq!(original.count(), Some(base + amount + added));
     }
 }
 
@@ -295,6 +302,7 @@ fn the_rows_of_a_peer_are_bounded() {
         |row| {
             row.cells[2] = Cell::Counter(Counter {
                 base: Some(0),
+                since: 0,
                 tallies: [(1, Tally(5, i128::MIN))].into(),
             });
         },

@@ -6,12 +6,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::peer::{CounterType, PEERS_VERSION};
 use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::schema::Identity;
-use nodedb_types::{Collection, Column, DataType, Failure, Index, Result, SqlState};
+use nodedb_types::{Collection, Column, DataType, Failure, Index, Result, SqlState, text};
 
 use crate::change::DdlContext;
 use crate::replication_history::changed_tables;
@@ -153,6 +155,39 @@ fn check(ddl: &DdlContext, old: Option<&Collection>, table: &Arc<Collection>) ->
     Ok(())
 }
 
+/// Fails with 22003 if a column that becomes a `numeric` counter has a value that peers cannot add.
+async fn check_new_counters(ddl: &DdlContext, old: &Collection, table: &Collection) -> Result<()> {
+    for (at, column) in table.shown() {
+        let was_checked = old.properties.has_peers() && CounterType::of(old, at).is_some();
+        let counter = CounterType::of(table, at)
+            .filter(|_| !was_checked && column.data_type != DataType::Int8);
+        let Some(counter) = counter else {
+            continue;
+        };
+        let (mut max, mut unit, name) = (String::new(), String::new(), Sql::name(&column.name));
+        text::format(&counter.value(Some(counter.value_max))?, &mut max);
+        text::format(&counter.value(Some(1))?, &mut unit);
+        let query = sql!(
+            "SELECT 1 FROM {} WHERE NOT (pg_catalog.abs({}) <= CAST({} AS numeric) AND {} % CAST({} AS numeric) = 0) LIMIT 1",
+            Sql::relation(&table.name),
+            name,
+            Sql::string(&max),
+            name,
+            Sql::string(&unit)
+        );
+        if ddl.first_row(&table.name, &query).await?.is_some() {
+            let message = format!(
+                "column \"{}\" has a value that is out of range for a counter",
+                column.name
+            );
+            let detail =
+                format!("Each value must be a multiple of {unit}, between -{max} and {max}.");
+            return Err(Failure::new(SqlState::NumericOutOfRange, message).with_detail(detail));
+        }
+    }
+    Ok(())
+}
+
 /// Checks the tables with peers that a statement has changed, and marks the foreign keys to them as `NOT VALID`. A table
 /// that was dropped, or has lost the option, leaves its peers.
 pub(crate) async fn after_statement(
@@ -165,6 +200,9 @@ pub(crate) async fn after_statement(
         match new.filter(has_peers) {
             Some(table) => {
                 check(ddl, old.as_deref(), &table)?;
+                if let Some(old) = &old {
+                    check_new_counters(ddl, old, &table).await?;
+                }
                 let catalog = ddl.catalog();
                 for (of, _) in catalog
                     .references_to(table.id)

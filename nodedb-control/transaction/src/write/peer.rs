@@ -28,7 +28,7 @@ use nodedb_dispatch::route::into_requests;
 ///
 /// Peers keep only the latest sum of each writer. So the id must change whenever this node may have lost its sums: in a
 /// restored or copied database, after commits were undone, in a table that is created or shared again, and in a counter
-/// that is added again.
+/// whose column is added again.
 pub(super) fn writer(worker: &Worker, table: &Collection) -> Writer {
     let mut parts = vec![
         worker.node.sync.origin().directory,
@@ -62,6 +62,13 @@ pub(super) fn local_write(
     if op == Op::Delete {
         write.key = Vec::from_iter(table.key.iter().map(|at| formatted(&row.values[*at])));
     }
+    // The epoch is the commit timestamp at which the table got the option.
+    let synced = table
+        .properties
+        .synced
+        .as_ref()
+        .filter(|_| op != Op::Insert);
+    let since = synced.map_or(0, |own| own.epoch);
     let mut is_write = op != Op::Update;
     for at in columns {
         is_write = true;
@@ -80,6 +87,7 @@ pub(super) fn local_write(
             field: at,
             amount,
             value_max: counter.value_max,
+            since,
         }));
     }
     Ok(is_write.then_some(write))

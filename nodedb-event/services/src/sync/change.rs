@@ -34,9 +34,9 @@ use super::{
 };
 
 /// The reason of a conflict whose value did not fit into the budget of the winner, or is hidden from it.
-const OMITTED: &str = "not kept";
-const OVERWRITTEN: &str = "overwritten";
-const DELETED: &str = "deleted";
+pub(super) const OMITTED: &str = "not kept";
+pub(super) const OVERWRITTEN: &str = "overwritten";
+pub(super) const DELETED: &str = "deleted";
 /// The savepoint from before a change has locked its row.
 const BEFORE_LOCK: &str = "\0sync row";
 

@@ -596,7 +596,7 @@ impl Local {
             sql!("UPDATE SET {}", Sql::list(assignments))
         };
         let upsert = sql!(
-            "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE VALUES {} ON CONFLICT ({}) DO {}",
+            "INSERT INTO {} AS target ({}) OVERRIDING SYSTEM VALUE VALUES {} ON CONFLICT ({}) DO {}",
             Sql::relation(&table.name),
             names(&columns),
             Sql::list((0..rows.len()).map(tuple)),

@@ -170,7 +170,12 @@ impl Connection {
     ) -> Result<T> {
         let runtime = self.worker.runtime.clone();
         let end_ns = runtime.now_ns() + timeout_ns;
-        let answer = until(&*runtime, Some(end_ns), self.send(route, body)).await;
+        let answer = until(
+            &*runtime,
+            Some(end_ns),
+            self.send(route, body, SYNC_REPLY_BYTES_MAX),
+        )
+        .await;
         let answer = answer.ok_or_else(|| undelivered("the server has not answered in time"))??;
         let malformed = |_| {
             Failure::new(
@@ -183,7 +188,7 @@ impl Connection {
     }
 
     /// Posts to a route below `/v1/sync`, and returns the body of the answer. There is no timeout.
-    pub async fn send(&mut self, route: &str, body: &str) -> Result<Vec<u8>> {
+    pub async fn send(&mut self, route: &str, body: &str, bytes_max: usize) -> Result<Vec<u8>> {
         let headers = [
             ("authorization", &self.endpoint.authorization),
             ("database", &self.endpoint.database),
@@ -196,7 +201,7 @@ impl Connection {
                     .filter_map(|(name, value)| Some((name, value.clone()?))),
             ),
             body: Some(body),
-            answer_bytes_max: Some(SYNC_REPLY_BYTES_MAX),
+            answer_bytes_max: Some(bytes_max),
         };
         let answer = self.client.send(&request).await?;
         if answer.status == 200 {

@@ -55,10 +55,15 @@ impl Link {
         worker: &Worker,
         mut request: Request,
     ) -> Result<(Vec<u8>, &'static str)> {
+        // The reply is charged only when it is merged. Its rows then need at least as much memory again.
+        let bytes_max = SYNC_REPLY_BYTES_MAX.min(worker.node.config.statements_memory_max / 2);
         match self {
-            Link::Http { connection, scheme } => {
-                Ok((connection.send("peer", &to_json(&request)).await?, *scheme))
-            }
+            Link::Http { connection, scheme } => Ok((
+                connection
+                    .send("peer", &to_json(&request), bytes_max)
+                    .await?,
+                *scheme,
+            )),
             Link::Key {
                 key,
                 addresses,
@@ -70,7 +75,7 @@ impl Link {
                     peer: *key,
                     addresses,
                     body: body.as_bytes(),
-                    reply_bytes_max: SYNC_REPLY_BYTES_MAX,
+                    reply_bytes_max: bytes_max,
                 };
                 let pulled = worker.node.sync.peer_transport()?.pull(pull).await?;
                 Ok((pulled.body, pulled.path.name()))

@@ -288,7 +288,7 @@ fn upsert(table: &Collection, columns: &[usize], changed: &[usize], rows: usize)
         _ => sql!("UPDATE SET {}", Sql::list(changed.iter().map(assignment))),
     };
     sql!(
-        "INSERT INTO {} ({}) VALUES {} ON CONFLICT ({}) DO {}",
+        "INSERT INTO {} AS target ({}) VALUES {} ON CONFLICT ({}) DO {}",
         Sql::relation(&table.name),
         names(columns),
         Sql::list((0..rows).map(tuple)),

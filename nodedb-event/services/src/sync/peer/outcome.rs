@@ -13,10 +13,13 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::malformed;
 use super::table::{Compared, Stored};
+use crate::sync::change::{DELETED, OMITTED, OVERWRITTEN};
 use crate::sync::failure_of;
 
 /// Stands for the role of a write that was made on another node.
 const NO_ROLE: u32 = u32::MAX;
+/// The longest JSON of a value in a conflict. It is escaped once more when it is stored, and must then fit into a value.
+const KEPT_BYTES_MAX: usize = nodedb_types::limits::VALUE_BYTES_MAX / 4;
 
 /// A row that a peer has sent.
 pub(super) struct Incoming {
@@ -141,15 +144,16 @@ fn conflict(compared: &Compared, key: &[Value], loss: &Loss, now_us: u64) -> Res
     let names = table.key.iter().map(|at| &*table.columns[*at].name);
     let mut written = String::new();
     json::write_value(&value, &mut written);
-    let reason = if loss.is_deleted {
-        "deleted"
-    } else {
-        "overwritten"
+    let is_kept = written.len() <= KEPT_BYTES_MAX;
+    let reason = match loss.is_deleted {
+        _ if !is_kept => OMITTED,
+        true => DELETED,
+        false => OVERWRITTEN,
     };
     let conflict = Conflict {
         key: json::object(names.zip(key)),
         column: Some(compared.position(loss.cell)),
-        value: (!value.is_null()).then_some(written),
+        value: (is_kept && !value.is_null()).then_some(written),
         reason: reason.to_owned(),
         replica: format!("{:016x}", loss.stamp.1),
         role: NO_ROLE,

@@ -29,7 +29,7 @@ use crate::sync::subscription::{PAUSE_NS, PULL_WAIT_MS, SECOND_NS, shown};
 /// After this time without the reply to a pull that has little to read, the connection counts as lost.
 const POLL_NS_MAX: u64 = 40 * SECOND_NS;
 /// The timeout of a pull with digests. It doubles from the first to the second while such pulls exceed it.
-const COMPARISON_NS_MAX: [u64; 2] = [120 * SECOND_NS, 7_200 * SECOND_NS];
+const COMPARISON_NS_MAX: [u64; 2] = [300 * SECOND_NS, 7_200 * SECOND_NS];
 /// How often the digests are compared anyway. Renaming the label of an enum changes rows without writing them.
 const REFRESH_NS: u64 = 3_600 * SECOND_NS;
 /// The most characters that are shown of what a peer says about a table.
