@@ -118,7 +118,7 @@ def catalog(site, user):
     names = site.sql("""SELECT nspname || '.' || relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
         WHERE nspname IN ('pg_catalog', 'information_schema') AND relkind IN ('r', 'v')""")
     own = """audit auth_providers auth_secrets backups budgets budget_use consumers forks load models nodes restricted_access
-        space sync_conflicts"""
+        peers peer_tables peer_secrets space sync_conflicts"""
     for name in [name for [name] in names] + [f"ndb_{name}" for name in own.split()]:
         site.same(user.postgres(f"TABLE {name} LIMIT 0"), [] if name.split(".")[-1] in OPEN_RELATIONS else DENIED, name)
     calls = site.sql(r"""SELECT proname, oidvectortypes(proargtypes) FROM pg_proc WHERE pronamespace = 11
