@@ -16,7 +16,7 @@ use super::tree::{File, Tree, is_test_file};
 const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
-        "clock cron examined expression ffi flag key_operation latency outbound reloadable report schedule set_aside space \
+        "clock cron examined expression ffi flag key_operation latency outbound peer reloadable report schedule set_aside space \
          upcall budget runtime op threads trace wake event leaf_set live offload plan port reply request wiring",
     ),
     (
@@ -104,7 +104,10 @@ const ORDERS: &[(&str, &str)] = &[
         "backtracking grammar limits name normalize data_type extension operator unsupported print query \
          word rewrite object select subquery special_call dialect unicode tokens literals statement plpgsql stored",
     ),
-    ("nodedb-client/sync", "digest ledger merge message replica"),
+    (
+        "nodedb-client/sync",
+        "digest ledger peer merge message replica",
+    ),
     (
         "nodedb-types",
         "comment id limits quote name simd sqlstate threshold untrusted_json yield_point access failure acl \

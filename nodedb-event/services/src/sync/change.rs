@@ -34,9 +34,9 @@ use super::{
 };
 
 /// The reason of a conflict whose value did not fit into the budget of the winner, or is hidden from it.
-const OMITTED: &str = "not kept";
-const OVERWRITTEN: &str = "overwritten";
-const DELETED: &str = "deleted";
+pub(super) const OMITTED: &str = "not kept";
+pub(super) const OVERWRITTEN: &str = "overwritten";
+pub(super) const DELETED: &str = "deleted";
 /// The savepoint from before a change has locked its row.
 const BEFORE_LOCK: &str = "\0sync row";
 
@@ -436,7 +436,7 @@ async fn locked_row(
     let mut row = None;
     // The row may be inserted between the lock and the read. The second round locks it then.
     for _ in 0..2 {
-        let is_locked = write::sync::lock(&next_command(session), &typed.table, key).await?;
+        let is_locked = write::sync::lock(&next_command(session), &typed.table, &[key]).await?;
         row = stored_row(session, typed).await?;
         if is_locked || row.is_none() {
             break;

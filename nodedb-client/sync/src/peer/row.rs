@@ -1,0 +1,248 @@
+//! The state of a row as peers exchange it, and its merge.
+//!
+//! | part | merge |
+//! |---|---|
+//! | [`Row::life`] | the larger one wins, with its cells |
+//! | [`Cell::Value`] | the largest time, writer and value wins |
+//! | [`Cell::Counter`] | for each writer the later sum wins, and the sums add up |
+//! | [`Row::time_us`], [`Row::deleted`] | the maximum |
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Stamp, Vector, WRITERS_MAX, Writer, sum_max};
+use crate::Error;
+
+/// Times and lives from a peer may exceed the clock by this much. The limit grows with the clock, so a write that follows
+/// the largest accepted time is accepted too.
+const AHEAD_MAX: u64 = 1 << 62;
+
+/// The time of a writer's last addition to a counter, and the sum of all its additions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Tally(pub u64, pub i128);
+
+/// A column's value without its stamps.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Plain {
+    /// In the text format. `None` is NULL.
+    Text(Option<String>),
+    /// The value of a counter, as a multiple of its smallest unit. `None` is NULL.
+    Count(Option<i128>),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Counter {
+    /// The part of the value that no writer has added, such as the value from before sync.
+    #[serde(rename = "b")]
+    pub base: Option<i128>,
+    /// When the copy of the table that has first added to this base began to be shared. It is 0 without additions, and for
+    /// the base of an insert.
+    #[serde(rename = "s")]
+    pub since: u64,
+    #[serde(rename = "t")]
+    pub tallies: BTreeMap<Writer, Tally>,
+}
+
+impl Counter {
+    pub fn value(&self) -> Option<i128> {
+        let sums = self.tallies.values().map(|tally| tally.1);
+        self.base.map(|base| sums.fold(base, i128::saturating_add))
+    }
+
+    /// Orders the bases of two copies. A copy that was loaded from a dump has the additions of the original in its base.
+    /// They must not count twice, so a base with additions wins over one without, and then the older one.
+    fn rank(&self) -> (bool, Reverse<u64>, Option<i128>) {
+        (!self.tallies.is_empty(), Reverse(self.since), self.base)
+    }
+
+    fn stamps(&self) -> impl Iterator<Item = Stamp> {
+        (self.tallies.iter()).map(|(writer, tally)| Stamp(tally.0, *writer))
+    }
+
+    fn merge(&mut self, other: &Counter) -> Result<(), Error> {
+        if other.rank() > self.rank() {
+            (self.base, self.since) = (other.base, other.since);
+        }
+        for (writer, theirs) in &other.tallies {
+            let own = self.tallies.entry(*writer).or_insert(*theirs);
+            *own = (*own).max(*theirs);
+        }
+        check_writers(&self.tallies)
+    }
+}
+
+/// The state of one column of a row.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Cell {
+    /// The last write, its value in the text format, and the writes of other writers that it has replaced in this column.
+    #[serde(rename = "v")]
+    Value(Stamp, Option<String>, Vector),
+    #[serde(rename = "c")]
+    Counter(Counter),
+}
+
+impl Cell {
+    pub fn plain(&self) -> Plain {
+        match self {
+            Cell::Value(_, text, _) => Plain::Text(text.clone()),
+            Cell::Counter(counter) => Plain::Count(counter.value()),
+        }
+    }
+
+    /// Whether both have the same value, whatever their stamps are.
+    pub fn has_value_of(&self, other: &Cell) -> bool {
+        match (self, other) {
+            (Cell::Value(_, own, _), Cell::Value(_, theirs, _)) => own == theirs,
+            (Cell::Counter(own), Cell::Counter(theirs)) => own.value() == theirs.value(),
+            _ => false,
+        }
+    }
+
+    /// Merges another copy of the cell into this one. Returns the value that loses, if the winner has not replaced it.
+    fn merge(&mut self, other: &Cell) -> Result<Option<(Stamp, Plain)>, Error> {
+        let (own, theirs) = match (&mut *self, other) {
+            (Cell::Counter(own), Cell::Counter(theirs)) => return own.merge(theirs).map(|()| None),
+            (Cell::Value(a, b, c), Cell::Value(x, y, z)) => ((*a, &*b, &*c), (*x, y, z)),
+            _ => return Ok(None),
+        };
+        let is_replaced = theirs > own;
+        let ((lost, text, _), (won, winner, replaced)) = (own.min(theirs), own.max(theirs));
+        let is_conflict = if lost == won {
+            // Two values from before sync. The node that has the loser lists it.
+            is_replaced && text.is_some()
+        } else {
+            lost.1 != won.1 && !replaced.has(lost)
+        };
+        let loss = (is_conflict && text != winner).then(|| (lost, Plain::Text(text.clone())));
+        if is_replaced {
+            self.clone_from(other);
+        }
+        Ok(loss)
+    }
+}
+
+/// A value that has lost to a concurrent write.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Loss {
+    /// The index of its cell.
+    pub cell: usize,
+    pub value: Plain,
+    pub stamp: Stamp,
+    /// Whether it has lost to a deletion of its row, and not to another value.
+    pub is_deleted: bool,
+}
+
+/// A row or a tombstone, in the columns that two peers have in common.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Row {
+    /// The primary key, in the text format.
+    #[serde(rename = "k")]
+    pub key: Vec<String>,
+    /// The number of inserts and deletions of the key. The row exists if it is odd.
+    #[serde(rename = "n")]
+    pub life: u64,
+    /// The time of the last write of the row.
+    #[serde(rename = "t")]
+    pub time_us: u64,
+    /// The writes that the deletions of the key have seen.
+    #[serde(rename = "d", default, skip_serializing_if = "Vector::is_empty")]
+    pub deleted: Vector,
+    /// Empty for a tombstone.
+    #[serde(rename = "c")]
+    pub cells: Vec<Cell>,
+}
+
+/// Fails with 54000 if a counter has too many writers.
+pub(super) fn check_writers(tallies: &BTreeMap<Writer, Tally>) -> Result<(), Error> {
+    if tallies.len() > WRITERS_MAX {
+        let message = format!("at most {WRITERS_MAX} peers can add to a counter of one row");
+        return Err(Error::new("54000", message));
+    }
+    Ok(())
+}
+
+impl Row {
+    pub fn exists(&self) -> bool {
+        self.life % 2 == 1
+    }
+
+    /// Checks a row that a peer has sent. `counters` has an entry for each compared column: the largest value if it is a
+    /// counter. Fails with 08P01 if no node can have written the row.
+    pub fn check(&self, key: usize, counters: &[Option<i128>], now_us: u64) -> Result<(), Error> {
+        let number_max = AHEAD_MAX.saturating_add(now_us);
+        let is_valid = |(cell, value_max): (&Cell, &Option<i128>)| match (cell, *value_max) {
+            (Cell::Value(stamp, _, replaced), None) => {
+                stamp.0 <= self.time_us && replaced.is_within(stamp.0)
+            }
+            (Cell::Counter(own), Some(value_max)) => {
+                let is_within = |sum: i128, max: i128| (-max..=max).contains(&sum);
+                let is_tally = |tally: &Tally| {
+                    (1..=self.time_us).contains(&tally.0) && is_within(tally.1, sum_max(value_max))
+                };
+                own.tallies.len() <= WRITERS_MAX
+                    && (own.since == 0 || !own.tallies.is_empty())
+                    && own.tallies.values().all(is_tally)
+                    && (own.base).map_or(own.tallies.is_empty(), |base| {
+                        is_within(base, value_max.saturating_mul(2))
+                    })
+            }
+            _ => false,
+        };
+        let cells = if self.exists() { counters.len() } else { 0 };
+        if (self.key.len(), self.cells.len()) == (key, cells)
+            && (1..=number_max).contains(&self.life)
+            && self.time_us <= number_max
+            && self.deleted.is_within(self.time_us)
+            && self.cells.iter().zip(counters).all(is_valid)
+        {
+            Ok(())
+        } else {
+            Err(Error::new("08P01", "the peer has sent an invalid row"))
+        }
+    }
+
+    /// Merges another copy of the row into this one. Returns the values of either copy that lose to a write which had not
+    /// seen them. Fails with 54000 if a counter would have too many writers. The row must then be discarded.
+    pub fn merge(&mut self, other: &Row) -> Result<Vec<Loss>, Error> {
+        let mut losses = Vec::new();
+        if self.life < other.life {
+            losses = self.deleted_by(other);
+            self.life = other.life;
+            self.cells.clone_from(&other.cells);
+        } else if self.life > other.life {
+            losses = other.deleted_by(self);
+        } else {
+            for (cell, (own, theirs)) in self.cells.iter_mut().zip(&other.cells).enumerate() {
+                losses.extend(own.merge(theirs)?.map(|(stamp, value)| Loss {
+                    cell,
+                    value,
+                    stamp,
+                    is_deleted: false,
+                }));
+            }
+        }
+        self.time_us = self.time_us.max(other.time_us);
+        self.deleted.extend(other.deleted.stamps());
+        Ok(losses)
+    }
+
+    /// Returns the values of this row that the deletions in `winner`, a later life of its key, have not seen.
+    pub fn deleted_by(&self, winner: &Row) -> Vec<Loss> {
+        let is_unseen = |stamp: &Stamp| !winner.deleted.has(*stamp);
+        let loss = |(at, cell): (usize, &Cell)| {
+            let stamp = match cell {
+                Cell::Value(stamp, text, _) => text.as_ref().and(Some(*stamp)).filter(is_unseen),
+                Cell::Counter(counter) => counter.stamps().filter(is_unseen).max(),
+            };
+            stamp.map(|stamp| Loss {
+                cell: at,
+                value: cell.plain(),
+                stamp,
+                is_deleted: true,
+            })
+        };
+        self.cells.iter().enumerate().filter_map(loss).collect()
+    }
+}

@@ -1,0 +1,211 @@
+//! What a node stores beside a row that it shares with peers. With the row's values it gives a [`Row`].
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::row::check_writers;
+use super::{Cell, Counter, Plain, Row, Stamp, Tally, Vector, Writer, sum_max};
+use crate::{Error, Op};
+
+/// The position of a column, which stays when the column is renamed.
+type Field = usize;
+
+/// What a write adds to a counter, in the counter's smallest unit.
+#[derive(Clone, Copy, Debug)]
+pub struct Addition {
+    pub field: Field,
+    pub amount: i128,
+    /// The largest value of the counter's column.
+    pub value_max: i128,
+    /// The [`Counter::since`] of a counter that has no additions yet.
+    pub since: u64,
+}
+
+/// A local write of one row.
+#[derive(Clone, Debug)]
+pub struct Write {
+    pub op: Op,
+    pub writer: Writer,
+    /// The columns that get a new value, without the counters.
+    pub fields: Vec<Field>,
+    pub additions: Vec<Addition>,
+    /// For a deletion: the primary key in the text format.
+    pub key: Vec<String>,
+}
+
+/// The stamps of one row. The default describes a row from before sync, or a key that was never used.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Stamps {
+    #[serde(rename = "n")]
+    life: u64,
+    #[serde(rename = "t")]
+    time_us: u64,
+    #[serde(rename = "d", default, skip_serializing_if = "Vector::is_empty")]
+    deleted: Vector,
+    /// The last write of each column, with the writes that it has replaced. No column is in two of them.
+    #[serde(rename = "w", default, skip_serializing_if = "Vec::is_empty")]
+    writes: Vec<(Stamp, Vector, Vec<Field>)>,
+    /// For each counter its [`Counter::since`] and its sums. They stay while the column is no counter.
+    #[serde(rename = "s", default, skip_serializing_if = "BTreeMap::is_empty")]
+    tallies: BTreeMap<Field, (u64, BTreeMap<Writer, Tally>)>,
+    /// The key of a tombstone, which has no row to take it from.
+    #[serde(rename = "k", default, skip_serializing_if = "Vec::is_empty")]
+    key: Vec<String>,
+}
+
+impl Stamps {
+    pub fn is_empty(&self) -> bool {
+        self.life == 0
+    }
+
+    /// Returns the tombstone, if the row is deleted.
+    pub fn tombstone(&self) -> Option<Row> {
+        (!self.key.is_empty()).then(|| self.absent(self.key.clone()))
+    }
+
+    /// Returns the state of a key that has no row.
+    pub fn absent(&self, key: Vec<String>) -> Row {
+        Row {
+            key,
+            life: self.life.next_multiple_of(2),
+            time_us: self.time_us,
+            deleted: self.deleted.clone(),
+            cells: Vec::new(),
+        }
+    }
+
+    /// Returns the state of a row that has these values.
+    pub fn present(&self, key: Vec<String>, values: Vec<(Field, Plain)>) -> Row {
+        let cell = |(field, value): (Field, Plain)| match value {
+            Plain::Text(text) => {
+                let (stamp, replaced) = self.write_of(field);
+                Cell::Value(stamp, text, replaced)
+            }
+            Plain::Count(value) => {
+                let tallies = self.tallies.get(&field).filter(|_| value.is_some());
+                let (since, tallies) = tallies.cloned().unwrap_or_default();
+                let sums = tallies.values().map(|tally| tally.1);
+                let base = value.map(|value| sums.fold(value, i128::saturating_sub));
+                Cell::Counter(Counter {
+                    base,
+                    since,
+                    tallies,
+                })
+            }
+        };
+        Row {
+            key,
+            life: self.life | 1,
+            time_us: self.time_us,
+            deleted: self.deleted.clone(),
+            cells: values.into_iter().map(cell).collect(),
+        }
+    }
+
+    /// Stores the result of a merge. `fields` has the column of each cell. Other columns keep their stamps, unless the row
+    /// has begun another life.
+    pub fn store(&mut self, row: &Row, fields: &[Field]) {
+        if row.life != self.life {
+            self.begin_life(row.life);
+        }
+        self.time_us = row.time_us;
+        self.deleted.clone_from(&row.deleted);
+        if !row.exists() {
+            self.key.clone_from(&row.key);
+        }
+        self.forget_writes(fields);
+        for (field, cell) in fields.iter().zip(&row.cells) {
+            match cell {
+                Cell::Value(Stamp(0, _), ..) => {}
+                Cell::Value(stamp, _, replaced) => self.add_write(*field, *stamp, replaced),
+                Cell::Counter(counter) if counter.tallies.is_empty() => {}
+                Cell::Counter(counter) => {
+                    self.tallies
+                        .insert(*field, (counter.since, counter.tallies.clone()));
+                }
+            }
+        }
+    }
+
+    fn write_of(&self, field: Field) -> (Stamp, Vector) {
+        let write = self.writes.iter().find(|(.., all)| all.contains(&field));
+        write.map_or_else(Default::default, |(stamp, replaced, _)| {
+            (*stamp, replaced.clone())
+        })
+    }
+
+    fn add_write(&mut self, field: Field, stamp: Stamp, replaced: &Vector) {
+        match (self.writes.iter_mut()).find(|own| (own.0, &own.1) == (stamp, replaced)) {
+            Some((.., all)) => all.push(field),
+            None => self.writes.push((stamp, replaced.clone(), vec![field])),
+        }
+    }
+
+    fn begin_life(&mut self, life: u64) {
+        *self = Stamps {
+            life,
+            time_us: self.time_us,
+            deleted: std::mem::take(&mut self.deleted),
+            ..Stamps::default()
+        };
+    }
+
+    /// Notes that a deletion has seen all writes of the present life.
+    fn note_deleted(&mut self) {
+        for (stamp, replaced, _) in &self.writes {
+            self.deleted.extend(replaced.stamps().chain([*stamp]));
+        }
+        let tallies = self.tallies.values().flat_map(|(_, all)| all);
+        (self.deleted).extend(tallies.map(|(writer, tally)| Stamp(tally.0, *writer)));
+    }
+
+    fn forget_writes(&mut self, fields: &[Field]) {
+        self.writes.retain_mut(|(.., own)| {
+            own.retain(|field| !fields.contains(field));
+            !own.is_empty()
+        });
+    }
+
+    /// Records a local write. Its time is later than that of every write of the row that this node has seen, whatever
+    /// the clock says.
+    ///
+    /// Fails with 54000 if a counter has too many writers, and with 22003 if the writer's sum in one is too large. The
+    /// stamps must then be discarded.
+    pub fn write(&mut self, write: &Write, now_us: u64) -> Result<(), Error> {
+        let time_us = now_us.max(self.time_us + 1);
+        self.time_us = time_us;
+        match write.op {
+            Op::Insert => self.begin_life(self.life.next_multiple_of(2) + 1),
+            Op::Update => self.life |= 1,
+            Op::Delete => {
+                self.note_deleted();
+                self.begin_life((self.life | 1) + 1);
+                self.key.clone_from(&write.key);
+            }
+        }
+        let replaced = Vec::from_iter(write.fields.iter().map(|field| {
+            let ((old, earlier), mut all) = (self.write_of(*field), Vector::default());
+            all.extend((earlier.stamps().chain([old])).filter(|own| own.1 != write.writer));
+            all
+        }));
+        self.forget_writes(&write.fields);
+        for (field, replaced) in write.fields.iter().zip(&replaced) {
+            self.add_write(*field, Stamp(time_us, write.writer), replaced);
+        }
+        for addition in &write.additions {
+            self.forget_writes(&[addition.field]);
+            let first = || (addition.since, BTreeMap::new());
+            let (_, tallies) = self.tallies.entry(addition.field).or_insert_with(first);
+            let own = tallies.entry(write.writer).or_default();
+            *own = Tally(time_us, own.1.saturating_add(addition.amount));
+            let max = sum_max(addition.value_max);
+            if !(-max..=max).contains(&own.1) {
+                let message = "the additions of this node to a counter are out of range";
+                return Err(Error::new("22003", message));
+            }
+            check_writers(tallies)?;
+        }
+        Ok(())
+    }
+}
