@@ -38,6 +38,14 @@ export interface ConnectOptions {
   backup_log?: string;
   outbound_allow?: string;
   consumer_runners?: number;
+  /** The UDP port for peers that are named by their key. 0 picks a free one. */
+  peer_port?: number;
+  /** The URLs of relays through which peers reach each other, separated by commas. */
+  peer_relay?: string;
+  /** Where peers find each other by their key: on the local network, or in the Mainline DHT. */
+  peer_lookup?: "lan" | "dht" | "lan,dht";
+  /** A file with the private key for peers, instead of the one that the database creates. */
+  peer_key_file?: string;
   /** Opens an encrypted data directory, or encrypts a new one. Each of the next three options can take its place. */
   passphrase?: string;
   passphrase_file?: string;

@@ -35,6 +35,7 @@ pub mod live;
 pub mod offload;
 pub mod op;
 pub mod outbound;
+pub mod peer;
 pub mod plan;
 pub mod port;
 pub mod reloadable;

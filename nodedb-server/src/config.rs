@@ -6,6 +6,8 @@
 //! `NODEDB_LIBRARY`, which clients use.
 
 mod forks;
+mod peers;
+mod values;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -20,6 +22,9 @@ use nodedb_types::name::similar;
 use nodedb_types::{Failure, Result, SqlState, limits};
 
 pub use self::forks::{ForkConfig, ForkPorts};
+pub use self::peers::PeerConfig;
+pub(crate) use self::values::{bytes, on_or_off};
+use self::values::{number, port_or_off};
 use crate::backup::settings::{BackupConfig, archive_location, period};
 use crate::data_dir::key::{KeySource, Secret};
 use crate::log::{LevelFilter, LogConfig, LogFormat};
@@ -100,6 +105,7 @@ pub struct Config {
     pub backup_log: Option<u64>,
     pub backups: BackupConfig,
     pub forks: ForkConfig,
+    pub peers: PeerConfig,
     /// The configuration of the server log: what is logged, and where it is written.
     pub log: LogConfig,
     /// The settings for logging SQL statements.
@@ -545,6 +551,30 @@ pub static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "peer_port",
+        help: "UDP port for peers that are named by their key, on all addresses; 0 picks a free one",
+        default: "off, or a free one with a relay or a lookup",
+        set: |c, v| c.peers.set_port(v),
+    },
+    Setting {
+        name: "peer_relay",
+        help: "URLs of relays through which peers reach each other, separated by commas",
+        default: "none",
+        set: |c, v| c.peers.set_relays(v),
+    },
+    Setting {
+        name: "peer_lookup",
+        help: "where peers find each other by their key: lan (mDNS), dht (the Mainline DHT), or lan,dht",
+        default: "none",
+        set: |c, v| c.peers.set_lookups(v),
+    },
+    Setting {
+        name: "peer_key_file",
+        help: "file with the private key for peers, as 64 hexadecimal digits",
+        default: "a key that the database creates and stores",
+        set: |c, v| c.peers.set_key_file(v),
+    },
+    Setting {
         name: "otlp_endpoint",
         help: "OpenTelemetry collector that gets traces over HTTP, such as http://localhost:4318",
         default: "none; nothing is traced",
@@ -637,49 +667,6 @@ pub static SETTINGS: &[Setting] = &[
 /// The settings that are on or off. Their flags mean `on` if no value follows.
 pub const SWITCHES: &[&str] = &["no_vote", "log_parameters"];
 
-pub(crate) fn on_or_off(text: &str) -> std::result::Result<bool, String> {
-    match text {
-        "on" | "true" => Ok(true),
-        "off" | "false" => Ok(false),
-        _ => Err(format!("\"{text}\" is not on or off")),
-    }
-}
-
-/// The port of a listener that is off unless it is asked for.
-fn port_or_off(text: &str) -> std::result::Result<Option<u16>, String> {
-    match text.trim() {
-        "off" => Ok(None),
-        port => number(port).map(Some),
-    }
-}
-
-fn number<T: std::str::FromStr>(text: &str) -> std::result::Result<T, String> {
-    text.trim()
-        .parse()
-        .map_err(|_| format!("\"{text}\" is not a number in range"))
-}
-
-/// `4GB`, `512MB`, `64kB` or plain bytes; units are powers of 1024, as PostgreSQL's.
-pub(crate) fn bytes(text: &str) -> std::result::Result<u64, String> {
-    let text = text.trim();
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic() || c == ' ');
-    let unit = match text[digits.len()..].trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "kb" | "k" | "kib" => 1 << 10,
-        "mb" | "m" | "mib" => 1 << 20,
-        "gb" | "g" | "gib" => 1 << 30,
-        "tb" | "t" | "tib" => 1u64 << 40,
-        other => {
-            return Err(format!(
-                "\"{other}\" is not a memory unit (B, kB, MB, GB, TB)"
-            ));
-        }
-    };
-    number::<u64>(digits)?
-        .checked_mul(unit)
-        .ok_or_else(|| format!("\"{text}\" is out of range for a memory size"))
-}
-
 impl Default for Config {
     fn default() -> Config {
         Config {
@@ -724,6 +711,7 @@ impl Default for Config {
             backup_log: None,
             backups: BackupConfig::default(),
             forks: ForkConfig::default(),
+            peers: PeerConfig::default(),
             log: LogConfig::default(),
             logging: Logging::default(),
             traces: TraceConfig::default(),

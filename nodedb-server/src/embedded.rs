@@ -1,4 +1,4 @@
-//! A node inside of another program. It has no socket, so only its own process can reach it.
+//! A node inside of another program. It has no socket for clients, so only its own process can run statements.
 //!
 //! A connection is a pipe in memory that carries the native protocol. The node starts no log and handles no signal.
 
@@ -23,7 +23,7 @@ use crate::time::MachineTime;
 const PIPE_BYTES: usize = 256 << 10;
 
 /// The settings that have an effect on an embedded node.
-pub const EMBEDDED_SETTINGS: [&str; 14] = [
+pub const EMBEDDED_SETTINGS: [&str; 18] = [
     "key_file",
     "key_command",
     "passphrase_file",
@@ -38,9 +38,13 @@ pub const EMBEDDED_SETTINGS: [&str; 14] = [
     "extension_dir",
     "outbound_allow",
     "consumer_runners",
+    "peer_port",
+    "peer_relay",
+    "peer_lookup",
+    "peer_key_file",
 ];
 
-/// A node that runs inside another program and has no network listeners. Shut it down with [`EmbeddedNode::stop`].
+/// A node that runs inside another program and has no listeners for clients. Shut it down with [`EmbeddedNode::stop`].
 pub struct EmbeddedNode {
     planes: Planes,
     forks: Arc<NodeForks>,

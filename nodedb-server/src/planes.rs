@@ -29,7 +29,7 @@ use nodedb_files::bucket::OpenBucket;
 use nodedb_files::{FileTables, LakeFiles};
 use nodedb_protocol::shared::Listening;
 use nodedb_protocol::tls::Tls;
-use nodedb_protocol::{login, outbound};
+use nodedb_protocol::{login, outbound, peer};
 use nodedb_transaction::node::consumers::LogHold;
 use nodedb_transaction::node::space;
 use nodedb_transaction::node::{NodeConfig, Worker};
@@ -86,6 +86,8 @@ pub(crate) struct Planes {
     events: Option<(EventPlane, SchedulerHandle)>,
     workers: Option<Threads>,
     cores: Vec<CoreThread>,
+    /// The transport for peers, if it has a thread.
+    peers: Option<peer::Running>,
     /// Sends the last spans when it is dropped, after the cores have ended.
     _traces: Option<nodedb_protocol::otlp::Exporter>,
     data_dir: DataDir,
@@ -233,6 +235,7 @@ impl Planes {
             events: None,
             workers: Some(workers),
             cores,
+            peers: None,
             _traces: traces,
             data_dir,
         })
@@ -319,6 +322,20 @@ impl Planes {
             backup::losses::remove(&self.data_dir.path);
             backup::undone::remove(&self.data_dir.path);
         }
+        self.start_peers(config)
+    }
+
+    /// Starts the transport for peers. A fork gets one that refuses every pull (F3).
+    fn start_peers(&mut self, config: &Config) -> Result<()> {
+        let is_fork = fork::is_fork(&self.data_dir.path);
+        let options = peer::Options {
+            network: config.peers.network.clone(),
+            private_key: config.peers.private_key()?,
+            allowed: config.consumers.outbound_allow.clone(),
+            refusal: is_fork.then(|| fork::refusal("connect to a peer")),
+            pool: self.pool.clone(),
+        };
+        self.peers = self.run(move |worker| peer::start(worker, options))?;
         Ok(())
     }
 
@@ -337,6 +354,7 @@ impl Planes {
             self.save_clock();
             workers.stop();
         }
+        self.peers = None;
     }
 
     /// Stores a step of the wall clock that the background job has not seen yet (T1). If that fails, the next start finds

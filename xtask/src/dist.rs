@@ -38,10 +38,10 @@ multi-model database server that speaks the PostgreSQL protocol
 
 const USAGE: &str = "usage: cargo xtask dist [--binary FILE [--library FILE] | --pgo] [--out DIR] \
     [tarball] [debian] [wheel] [node] [browser] [image]";
-const BUILD: &str =
-    "build --profile distribution --locked --package nodedb-cli --features nodedb-cli/jemalloc";
+const BUILD: &str = "build --profile distribution --locked --package nodedb-cli \
+    --features nodedb-cli/jemalloc,nodedb-cli/iroh";
 /// Added to [`BUILD`]. One build of both compiles their dependencies once.
-const WITH_LIBRARY: &str = "--package nodedb-ffi --features nodedb-ffi/library";
+const WITH_LIBRARY: &str = "--package nodedb-ffi --features nodedb-ffi/library,nodedb-ffi/iroh";
 /// PyPI's usual limit for a file.
 const FILE_BYTES_MAX: u64 = 100_000_000;
 

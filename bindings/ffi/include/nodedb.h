@@ -158,7 +158,8 @@ ndb_value ndb_vector(const float *elements, size_t length);
  * `options` is NULL or a NULL-terminated array of "name=value" strings. Options apply only to a data directory. The names
  * are database, shards, cores, io, memory, temp_file_limit, checkpoint_log, backup_log, outbound_allow and
  * consumer_runners. One of passphrase, passphrase_file, key_file and key_command opens an encrypted directory, or encrypts a
- * new one. backup_key_file has the key for its backups. */
+ * new one. backup_key_file has the key for its backups. peer_port, peer_relay, peer_lookup and peer_key_file connect the
+ * node to its peers. */
 int ndb_connect(const char *location, const char *const *options, ndb_connection **connection, ndb_error **error);
 
 /* Opens another session with the same user and database as `first`. It also inherits the schema that was declared with

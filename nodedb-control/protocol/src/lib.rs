@@ -3,7 +3,7 @@
 //!
 //! The listener thread accepts connections and passes each to a worker that responds. [`outbound`] is the
 //! HTTP client of webhooks and of the exporter of traces ([`otlp`]). In a cluster, followers [`relay`] their clients
-//! to the leader.
+//! to the leader. [`peer`] connects nodes by their public keys.
 
 mod arrow_stream;
 pub mod buffers;
@@ -16,6 +16,7 @@ pub mod native;
 mod network;
 pub mod otlp;
 pub mod outbound;
+pub mod peer;
 pub mod pgwire;
 pub mod relayed;
 pub mod sql_ports;

@@ -78,6 +78,7 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("datafusion", &["nodedb-executor"]),
     ("openraft", &["nodedb-cluster"]),
     ("anyhow", &["nodedb-cli", "xtask"]),
+    ("iroh", &["nodedb-protocol", TESTING]),
     ("mlua", &["nodedb-redis"]),
     ("parquet", &["nodedb-files", "nodedb-cli"]),
 ];

@@ -16,7 +16,7 @@ use super::tree::{File, Tree, is_test_file};
 const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
-        "clock cron examined expression ffi flag key_operation latency outbound reloadable report schedule set_aside space \
+        "clock cron examined expression ffi flag key_operation latency outbound peer reloadable report schedule set_aside space \
          upcall budget runtime op threads trace wake event leaf_set live offload plan port reply request wiring",
     ),
     (
@@ -81,7 +81,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-control/protocol",
-        "arrow_stream buffers client_certificate client_schema network tls listener outbound line otlp \
+        "arrow_stream buffers client_certificate client_schema network tls listener outbound peer line otlp \
          pgwire http native relayed sql_ports",
     ),
     (

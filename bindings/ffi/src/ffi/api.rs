@@ -154,7 +154,8 @@ pub extern "C" fn ndb_vector(elements: *const f32, length: usize) -> ndb_value {
 /// `options` is NULL or a NULL-terminated array of "name=value" strings. Options apply only to a data directory. The names
 /// are database, shards, cores, io, memory, temp_file_limit, checkpoint_log, backup_log, outbound_allow and
 /// consumer_runners. One of passphrase, passphrase_file, key_file and key_command opens an encrypted directory, or encrypts a
-/// new one. backup_key_file has the key for its backups.
+/// new one. backup_key_file has the key for its backups. peer_port, peer_relay, peer_lookup and peer_key_file connect the
+/// node to its peers.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_connect(
     location: Text,
