@@ -9,6 +9,13 @@ with_key() { # with_key COMMAND…: the data directories that the command makes 
     (umask 077 && openssl rand -hex 32 >"$scratch/master.key") && NODEDB_KEY_FILE=$scratch/master.key "$@"
 }
 
+cargo_with_iroh() { # cargo_with_iroh COMMAND OPTION…: for the server with the feature iroh, unoptimised, in the target folder's iroh/
+    local crate quick=(--config profile.dev.debug=false)
+    for crate in data types inference; do quick+=(--config "profile.dev.package.nodedb-$crate.opt-level=0"); done
+    CARGO_TARGET_DIR=$CARGO_TARGET_DIR/iroh cargo "$1" --quiet --locked "${quick[@]}" \
+        --package nodedb-cli --features nodedb-cli/iroh "${@:2}"
+}
+
 has() { # has PROGRAM
     command -v "$1" >/dev/null
 }
