@@ -7,6 +7,10 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+// The dependency only selects the features with which the relay program is built.
+#[cfg(feature = "relay")]
+use iroh_relay as _;
+
 /// Whether the environment variable `NODEDB_TEST_LEVEL` asks for a full test run instead of a quick one. Panics on an
 /// unknown value.
 pub fn is_full() -> bool {
