@@ -81,7 +81,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-control/protocol",
-        "arrow_stream buffers client_certificate client_schema foreign_key network tls listener outbound line \
+        "arrow_stream buffers client_certificate client_schema foreign_key network tls listener outbound peer line \
          otlp pgwire http native relayed sql_ports",
     ),
     (
