@@ -69,7 +69,9 @@ def check(round_):
             own.connection.must(f"CREATE PEER other CONNECTION {url} FOR TABLE {names}")
         converge(nodes, tables)
         for number, write in enumerate(filter(None, (attempt(round_.draw, make) for make in WRITES))):
-            round_.log(f"/* on peer {number % 2} */ {write.sql}", nodes[number % 2].connection.run(write.sql, OWNER).code)
+            round_.log(
+                f"/* on peer {number % 2} */ {write.sql}", nodes[number % 2].connection.run(write.sql, OWNER).code
+            )
         converge(nodes, tables)
         for table in tables:
             if problems := other.connection.must(f"CHECK COLLECTION {table.sql}"):

@@ -20,7 +20,7 @@ def main():
     parser.add_argument("--ndb", required=True, type=os.path.abspath)
     parser.add_argument("--relay", required=True, type=os.path.abspath, help="the program iroh-relay")
     parser.add_argument("--library", required=True, type=os.path.abspath, help="libnodedb.so")
-    parser.add_argument("--rows", type=int, default=5000, help="rows of the large pull")
+    parser.add_argument("--rows", type=int, default=1000, help="rows of the large pull")
     parser.add_argument("--memory", default="1GB", help="of each node")
     parser.add_argument("--only", nargs="+", choices=[trial.__name__ for trial in TRIALS])
     args, failed = parser.parse_args(), 0

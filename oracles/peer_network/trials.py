@@ -127,7 +127,7 @@ def strangers(world):
         other.add_peer(owner, address)
         other.wait_for_error("28000")
         time.sleep(2)
-        expect(not other.sql("SELECT FROM notes"), "an unknown key has got rows")
+        expect(not other.sql("SELECT id FROM notes"), "an unknown key has got rows")
         expect(len(capture.destinations(other.machine)) == 1, f"it has learned {capture.destinations(other.machine)}")
         owner.add_peer(other)
         until("a new peer gets the rows", lambda: other.has(note))
@@ -176,6 +176,8 @@ def lan(world):
     a, b = world.pair([switch.attach(), late], "--peer-lookup", "lan")
     switch.attach(late)
     exchange(a, b, "direct")
+    # The node comes back on another port, while its peer still has the old connection.
+    time.sleep(4)
     started = time.monotonic()
     b.restart()
     exchange(a, b, "direct")

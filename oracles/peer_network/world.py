@@ -101,7 +101,7 @@ class Notes:
         return self.sql("INSERT INTO notes VALUES (%s, %s) RETURNING id", [next(self.ids), body])[0][0]
 
     def has(self, note):
-        return bool(self.sql("SELECT FROM notes WHERE id = %s", [note]))
+        return bool(self.sql("SELECT id FROM notes WHERE id = %s", [note]))
 
     def send(self, other, body="a note"):
         """Writes a note, and waits until `other` has it."""

@@ -1,68 +1,58 @@
-//! Connects to peers and sends them pulls. All pulls from one peer share a connection, which is closed when it is idle.
+//! Connects to peers and sends them pulls. It dials only if there is no connection to the peer.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use iroh::endpoint::{
     ConnectError, ConnectWithOptsError, ConnectingError, Connection, ConnectionError,
-    TransportErrorCode, VarInt,
+    TransportErrorCode,
 };
 use iroh::{Endpoint, EndpointAddr, EndpointId, RelayUrl, TransportAddr};
 use nodedb_bridge::peer::{Path, PeerAddress, PeerKey, Pulled};
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::addresses::Rules;
+use super::listener::Listener;
 use super::message::{self, DONE, PROTOCOL, UNKNOWN_KEY, unreachable};
-use super::{WINDOW_BYTES, every};
 
 /// It includes the lookups.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(15);
-/// A connection without a pull is closed after one or two of these.
-const IDLE_CHECK_EVERY: Duration = Duration::from_secs(30);
 
-/// Each running pull holds a reference. The lock is held while connecting.
-type Shared = Arc<tokio::sync::Mutex<Option<Connection>>>;
-
-#[derive(Default)]
-struct Cached {
-    connection: Shared,
-    /// Whether no pull has begun or run since the last check.
-    is_idle: bool,
-}
+/// Held by the one pull that dials a peer.
+type Turn = tokio::sync::Mutex<()>;
 
 pub(super) struct Dialer {
     endpoint: Endpoint,
     relays: Vec<RelayUrl>,
     rules: Rules,
-    cache: Mutex<HashMap<EndpointId, Cached>>,
+    listener: Listener,
+    turns: Mutex<HashMap<EndpointId, Weak<Turn>>>,
 }
 
 impl Dialer {
     /// Each peer is also looked for at `relays`.
-    pub fn new(endpoint: Endpoint, relays: Vec<RelayUrl>, rules: Rules) -> Dialer {
+    pub fn new(
+        endpoint: Endpoint,
+        relays: Vec<RelayUrl>,
+        rules: Rules,
+        listener: Listener,
+    ) -> Dialer {
         Dialer {
             endpoint,
             relays,
             rules,
-            cache: Mutex::default(),
+            listener,
+            turns: Mutex::default(),
         }
     }
 
-    fn cache(&self) -> MutexGuard<'_, HashMap<EndpointId, Cached>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub async fn close_idle_connections(self: Arc<Self>) {
-        let mut checks = every(IDLE_CHECK_EVERY);
-        loop {
-            checks.tick().await;
-            // Dropping the last handle of a connection closes it.
-            self.cache().retain(|_, cached| {
-                let is_unused = Arc::strong_count(&cached.connection) == 1;
-                !(std::mem::replace(&mut cached.is_idle, is_unused) && is_unused)
-            });
-        }
+    fn turn(&self, peer: EndpointId) -> Arc<Turn> {
+        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(&peer).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(peer, Arc::downgrade(&turn));
+        turn
     }
 
     pub async fn pull(
@@ -73,21 +63,18 @@ impl Dialer {
         reply_bytes_max: usize,
     ) -> Result<Pulled> {
         let peer = self.check(peer)?;
-        let shared = {
-            let mut cache = self.cache();
-            let cached = cache.entry(peer).or_default();
-            cached.is_idle = false;
-            cached.connection.clone()
+        let turn = self.turn(peer);
+        let dialed = async {
+            let _turn = turn.lock().await;
+            self.connect(peer, &addresses).await
         };
-        let connecting = async {
-            let mut place = shared.lock().await;
-            match place.clone().filter(|old| old.close_reason().is_none()) {
-                Some(connection) => Result::Ok(connection),
-                None => Ok(place.insert(self.connect(peer, &addresses).await?).clone()),
+        let connection = tokio::select! {
+            biased;
+            connection = self.listener.connections.wait_for(peer) => connection,
+            dialed = tokio::time::timeout(CONNECT_TIME_MAX, dialed) => {
+                dialed.map_err(|_| unreachable("it has not answered in time"))??
             }
         };
-        let connection = tokio::time::timeout(CONNECT_TIME_MAX, connecting).await;
-        let connection = connection.map_err(|_| unreachable("it has not answered in time"))??;
         match exchange(&connection, &request, reply_bytes_max).await {
             Ok(body) => Ok(Pulled {
                 body,
@@ -140,7 +127,7 @@ impl Dialer {
             } => closed(source),
             other => unreachable(format!("{other:#}")),
         })?;
-        connection.set_receive_window(VarInt::from_u32(WINDOW_BYTES));
+        self.listener.adopt(&connection);
         Ok(connection)
     }
 }
@@ -157,10 +144,11 @@ async fn exchange(connection: &Connection, request: &[u8], bytes_max: usize) -> 
 fn path_of(connection: &Connection) -> Path {
     let paths = connection.paths();
     let selected = paths.iter().find(|path| path.is_selected());
-    match selected.or_else(|| paths.iter().next()) {
-        Some(path) if path.is_relay() => Path::Relay,
-        _ => Path::Direct,
-    }
+    let is_direct = match selected {
+        Some(path) => path.is_ip(),
+        None => paths.iter().any(|path| path.is_ip()),
+    };
+    if is_direct { Path::Direct } else { Path::Relay }
 }
 
 /// Explains why a connection has ended. The text that the other end has given is left out.

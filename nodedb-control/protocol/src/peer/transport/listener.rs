@@ -7,8 +7,7 @@
 //!    messages.
 //! 4. It is closed when its peer is dropped or disabled.
 
-use std::collections::VecDeque;
-use std::collections::hash_map::{Entry, HashMap};
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,7 +25,8 @@ use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::Result;
 use tokio::task::JoinSet;
 
-use super::message::{self, DONE, UNKNOWN_KEY};
+use super::connections::Connections;
+use super::message::{self, UNKNOWN_KEY};
 use super::{WINDOW_BYTES, every};
 use crate::buffers::Counted;
 use crate::shared::Listening;
@@ -34,8 +34,6 @@ use crate::shared::Listening;
 const HANDSHAKES_MAX: usize = 64;
 const HANDSHAKES_PER_SOURCE_MAX: usize = 8;
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
-/// A peer needs one. The others are left from its restarts, so the oldest is closed.
-const CONNECTIONS_PER_PEER_MAX: usize = 4;
 /// A peer has one pull open for each database that it shares.
 const PULLS_PER_CONNECTION_MAX: u32 = 256;
 /// How often the keys of open connections are checked. Each pull checks its key too.
@@ -56,6 +54,7 @@ enum Source {
 pub(super) struct Listener {
     pub node: Arc<Node>,
     pub pool: Pool,
+    pub connections: Connections,
 }
 
 impl Listener {
@@ -78,9 +77,8 @@ impl Listener {
 
     /// Accepts connections until the endpoint is closed.
     pub async fn run(self, endpoint: Endpoint) {
-        let (mut handshakes, mut served) = (JoinSet::new(), JoinSet::new());
+        let mut handshakes = JoinSet::new();
         let mut sources = HashMap::<tokio::task::Id, Source>::new();
-        let mut open = HashMap::<EndpointId, VecDeque<Connection>>::new();
         let mut checks = every(CHECK_EVERY);
         loop {
             tokio::select! {
@@ -96,20 +94,18 @@ impl Listener {
                     let (task, connection) = ended.unwrap_or_else(|error| (error.id(), None));
                     sources.remove(&task);
                     if let Some(connection) = connection {
-                        remember(open.entry(connection.remote_id()), &connection);
-                        served.spawn(self.clone().serve(connection));
+                        self.adopt(&connection);
                     }
                 }
-                Some(_) = served.join_next() => {}
-                _ = checks.tick() => open.retain(|key, connections| {
-                    if !self.knows(*key) {
-                        connections.iter().for_each(|own| own.close(UNKNOWN_KEY, b""));
-                    }
-                    connections.retain(|own| own.close_reason().is_none());
-                    !connections.is_empty()
-                }),
+                _ = checks.tick() => self.connections.retain(|key| self.knows(key)),
             }
         }
+    }
+
+    /// Answers the pulls on a connection to a peer until it is closed, and lets this node's pulls use it.
+    pub fn adopt(&self, connection: &Connection) {
+        self.connections.add(connection);
+        tokio::spawn(self.clone().serve(connection.clone()));
     }
 
     /// Returns the connection if its other end has proved that it has the key of a peer.
@@ -206,15 +202,4 @@ fn admit(
         return Some(incoming);
     }
     None
-}
-
-fn remember(place: Entry<'_, EndpointId, VecDeque<Connection>>, connection: &Connection) {
-    let connections = place.or_default();
-    connections.retain(|own| own.close_reason().is_none());
-    if connections.len() >= CONNECTIONS_PER_PEER_MAX
-        && let Some(oldest) = connections.pop_front()
-    {
-        oldest.close(DONE, b"");
-    }
-    connections.push_back(connection.clone());
 }

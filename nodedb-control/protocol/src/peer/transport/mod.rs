@@ -7,6 +7,7 @@
 //! Nothing of iroh's presets is used: no public relay, no DNS server of its own, and no port mapping.
 
 mod addresses;
+mod connections;
 mod dialer;
 mod key;
 mod listener;
@@ -35,6 +36,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use self::addresses::Rules;
+use self::connections::Connections;
 use self::dialer::Dialer;
 use self::listener::Listener;
 use super::{Network, Options, Running};
@@ -125,6 +127,7 @@ pub(super) async fn start(worker: Rc<Worker>, options: Options) -> Result<Option
         listener: Listener {
             node: worker.node.clone(),
             pool: options.pool,
+            connections: Connections::default(),
         },
     };
     // A single node fails at once if its port is taken. That is no reason to stop a cluster or a recovery.
@@ -229,7 +232,7 @@ impl Service {
         let port = endpoint.bound_sockets().first().map(SocketAddr::port);
         tracing::info!(key = %endpoint.id(), port, "listening for peers");
         let mut tasks = JoinSet::new();
-        tasks.spawn(self.listener.run(endpoint.clone()));
+        tasks.spawn(self.listener.clone().run(endpoint.clone()));
         if self.network.uses_lan || self.network.uses_dht {
             let rules = self.rules.clone();
             tasks.spawn(lookup::maintain(endpoint.clone(), self.network, rules));
@@ -237,9 +240,8 @@ impl Service {
         if !self.relays.is_empty() {
             tasks.spawn(report_relay(endpoint.clone()));
         }
-        let dialer = Arc::new(Dialer::new(endpoint.clone(), self.relays, self.rules));
-        tasks.spawn(dialer.clone().close_idle_connections());
-        state.send_replace(State::Open(dialer, Handle::current()));
+        let dialer = Dialer::new(endpoint.clone(), self.relays, self.rules, self.listener);
+        state.send_replace(State::Open(Arc::new(dialer), Handle::current()));
         // Nothing is ever sent.
         let _ = stopped.await;
         state.send_replace(State::Closed(stopping()));
