@@ -58,7 +58,7 @@ impl Path {
 pub enum PeerAddress {
     /// The peer's UDP port: `192.0.2.7:7654`.
     Socket(SocketAddr),
-    /// The same with a host name, which is resolved for each new connection: `shop.example.com:7654`.
+    /// The peer's host and UDP port. The name is resolved for each new connection: `shop.example.com:7654`.
     Host(String, u16),
     /// The URL of the peer's relay: `https://relay.example.com`.
     Relay(String),

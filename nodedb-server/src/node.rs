@@ -58,6 +58,8 @@ impl Node {
         };
         let secret = config.secret()?;
         if setup.is_replica {
+            // A bad key file must not show only when this node is elected.
+            config.peers.private_key()?;
             let (lock, key) = cluster::lock(config, secret.as_ref())?;
             let sockets = Sockets::bind(config)?;
             let peers = cluster::bind_and_join(config, data_key(key.as_ref()))?;

@@ -149,8 +149,6 @@ impl Planes {
         let layout = Layout::of(config, manifest.shards, processors)?;
         let keys =
             backup::Keys::of_node(config.backups.key_file.as_deref(), data_dir.key.as_ref())?;
-        // A follower must not find out only when it is elected.
-        config.peers.private_key()?;
         let clock = Arc::new(Clock::new(setup.time.clone()));
         clock.set_following(setup.is_replica);
         let all_workers = pool::FIXED_WORKERS + layout.workers + layout.event_workers;

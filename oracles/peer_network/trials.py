@@ -94,6 +94,9 @@ def fixed_address(world):
     b.add_peer(a, f"missing.example.com:1, office.example.com:{PORT}")
     a.add_peer(b)
     exchange(a, b, "direct")
+    # More than the window of QUIC's flow control, against the direction in which the connection was made.
+    b.sql("INSERT INTO notes SELECT -n, repeat(md5(n::text), 32768) FROM generate_series(1, 10) n")
+    until("a reply of 10 MB arrives", lambda: a.has(-10))
 
 
 def ciphertext(world):
