@@ -277,6 +277,25 @@ async fn neither_a_name_nor_a_large_loser_stops_a_merge() {
 }
 
 #[tokio::test]
+async fn a_default_loses_to_a_value_from_before_the_option() {
+    let folder = Folder::new("peers-default");
+    let [a, b] = pair(&folder, "CREATE TABLE notes (id int PRIMARY KEY)").await;
+    a.run("ALTER TABLE notes ADD state text; INSERT INTO notes VALUES (1, 'done'), (2, 'closed'), (3, NULL)").await;
+    b.run("INSERT INTO notes VALUES (1)").await;
+    for node in [&a, &b] {
+        node.run("ALTER TABLE notes SET (sync = 'peers')").await;
+    }
+    connect(&a, &b, "notes").await;
+    b.wait_for("SELECT count(*) FROM notes", "3").await;
+    b.run("ALTER TABLE notes ADD state varchar(9) DEFAULT 'new'")
+        .await;
+    b.wait(ERROR, |text| text.starts_with("column \"state\""))
+        .await;
+    b.run("ALTER TABLE notes ALTER state TYPE text").await;
+    b.wait_for(ROWS, "(1,done) (2,closed) (3,)").await;
+}
+
+#[tokio::test]
 async fn a_restored_copy_is_a_new_writer_and_holds_its_peers() {
     let folder = Folder::new("peers-restore");
     let [a, b] = pair(&folder, NOTES).await;

@@ -86,6 +86,9 @@ pub struct Offered {
     /// Why the table is left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// A wanted column that is left out because it has another type there, or is a counter on one node only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub differing: Option<usize>,
     /// The number of its lines.
     pub rows: usize,
 }

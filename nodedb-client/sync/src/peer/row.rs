@@ -37,10 +37,10 @@ pub struct Counter {
     /// The part of the value that no writer has added, such as the value from before sync.
     #[serde(rename = "b")]
     pub base: Option<i128>,
-    /// When the copy of the table that has first added to this base began to be shared. It is 0 without additions, and for
-    /// the base of an insert.
+    /// The age of the base, as a commit timestamp: when its table began to be shared, or for a base of zero the time of the
+    /// first addition. `None` for zero and NULL without additions.
     #[serde(rename = "s")]
-    pub since: u64,
+    pub since: Option<u64>,
     #[serde(rename = "t")]
     pub tallies: BTreeMap<Writer, Tally>,
 }
@@ -52,9 +52,9 @@ impl Counter {
     }
 
     /// Orders the bases of two copies. A copy that was loaded from a dump has the additions of the original in its base.
-    /// They must not count twice, so a base with additions wins over one without, and then the older one.
-    fn rank(&self) -> (bool, Reverse<u64>, Option<i128>) {
-        (!self.tallies.is_empty(), Reverse(self.since), self.base)
+    /// They must not count twice, so the older base wins.
+    fn rank(&self) -> (Option<Reverse<u64>>, Option<i128>) {
+        (self.since.map(Reverse), self.base)
     }
 
     fn stamps(&self) -> impl Iterator<Item = Stamp> {
@@ -182,7 +182,10 @@ impl Row {
                     (1..=self.time_us).contains(&tally.0) && is_within(tally.1, sum_max(value_max))
                 };
                 own.tallies.len() <= WRITERS_MAX
-                    && (own.since == 0 || !own.tallies.is_empty())
+                    && match own.since {
+                        Some(_) => own.base.is_some(),
+                        None => own.tallies.is_empty() && own.base.unwrap_or(0) == 0,
+                    }
                     && own.tallies.values().all(is_tally)
                     && (own.base).map_or(own.tallies.is_empty(), |base| {
                         is_within(base, value_max.saturating_mul(2))

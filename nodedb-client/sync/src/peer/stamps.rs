@@ -18,7 +18,7 @@ pub struct Addition {
     pub amount: i128,
     /// The largest value of the counter's column.
     pub value_max: i128,
-    /// The [`Counter::since`] of a counter that has no additions yet.
+    /// The [`Counter::since`] of a counter that has no stamps yet.
     pub since: u64,
 }
 
@@ -41,6 +41,9 @@ pub struct Stamps {
     life: u64,
     #[serde(rename = "t")]
     time_us: u64,
+    /// Whether the row was inserted or pulled while the table was shared. A column without a write then has its default.
+    #[serde(rename = "i", default, skip_serializing_if = "std::ops::Not::not")]
+    is_inserted: bool,
     #[serde(rename = "d", default, skip_serializing_if = "Vector::is_empty")]
     deleted: Vector,
     /// The last write of each column, with the writes that it has replaced. No column is in two of them.
@@ -75,16 +78,37 @@ impl Stamps {
         }
     }
 
-    /// Returns the state of a row that has these values.
-    pub fn present(&self, key: Vec<String>, values: Vec<(Field, Plain)>) -> Row {
+    /// Returns the state of a row that has these values. `since` is when the table began to be shared. The columns `filled`
+    /// have the default with which they were added.
+    pub fn present(
+        &self,
+        key: Vec<String>,
+        values: Vec<(Field, Plain)>,
+        since: u64,
+        filled: &[Field],
+    ) -> Row {
         let cell = |(field, value): (Field, Plain)| match value {
             Plain::Text(text) => {
-                let (stamp, replaced) = self.write_of(field);
+                let is_filled = self.is_inserted || filled.contains(&field);
+                let unwritten = if is_filled {
+                    Stamp::FILLED
+                } else {
+                    Stamp::ORIGINAL
+                };
+                let (stamp, replaced) = self
+                    .write_of(field)
+                    .unwrap_or((unwritten, Vector::default()));
                 Cell::Value(stamp, text, replaced)
             }
             Plain::Count(value) => {
                 let tallies = self.tallies.get(&field).filter(|_| value.is_some());
-                let (since, tallies) = tallies.cloned().unwrap_or_default();
+                let (since, tallies) = match tallies {
+                    Some((since, tallies)) => (Some(*since), tallies.clone()),
+                    None => (
+                        value.filter(|own| *own != 0).map(|_| since),
+                        BTreeMap::new(),
+                    ),
+                };
                 let sums = tallies.values().map(|tally| tally.1);
                 let base = value.map(|value| sums.fold(value, i128::saturating_sub));
                 Cell::Counter(Counter {
@@ -104,11 +128,12 @@ impl Stamps {
     }
 
     /// Stores the result of a merge. `fields` has the column of each cell. Other columns keep their stamps, unless the row
-    /// has begun another life.
-    pub fn store(&mut self, row: &Row, fields: &[Field]) {
-        if row.life != self.life {
+    /// has begun another life (`is_new`).
+    pub fn store(&mut self, row: &Row, fields: &[Field], is_new: bool) {
+        if is_new {
             self.begin_life(row.life);
         }
+        self.life = row.life;
         self.time_us = row.time_us;
         self.deleted.clone_from(&row.deleted);
         if !row.exists() {
@@ -117,22 +142,18 @@ impl Stamps {
         self.forget_writes(fields);
         for (field, cell) in fields.iter().zip(&row.cells) {
             match cell {
-                Cell::Value(Stamp(0, _), ..) => {}
                 Cell::Value(stamp, _, replaced) => self.add_write(*field, *stamp, replaced),
-                Cell::Counter(counter) if counter.tallies.is_empty() => {}
                 Cell::Counter(counter) => {
-                    self.tallies
-                        .insert(*field, (counter.since, counter.tallies.clone()));
+                    let stored = |since| (*field, (since, counter.tallies.clone()));
+                    self.tallies.extend(counter.since.map(stored));
                 }
             }
         }
     }
 
-    fn write_of(&self, field: Field) -> (Stamp, Vector) {
+    fn write_of(&self, field: Field) -> Option<(Stamp, Vector)> {
         let write = self.writes.iter().find(|(.., all)| all.contains(&field));
-        write.map_or_else(Default::default, |(stamp, replaced, _)| {
-            (*stamp, replaced.clone())
-        })
+        write.map(|(stamp, replaced, _)| (*stamp, replaced.clone()))
     }
 
     fn add_write(&mut self, field: Field, stamp: Stamp, replaced: &Vector) {
@@ -145,6 +166,7 @@ impl Stamps {
     fn begin_life(&mut self, life: u64) {
         *self = Stamps {
             life,
+            is_inserted: life % 2 == 1,
             time_us: self.time_us,
             deleted: std::mem::take(&mut self.deleted),
             ..Stamps::default()
@@ -185,7 +207,8 @@ impl Stamps {
             }
         }
         let replaced = Vec::from_iter(write.fields.iter().map(|field| {
-            let ((old, earlier), mut all) = (self.write_of(*field), Vector::default());
+            let ((old, earlier), mut all) =
+                (self.write_of(*field).unwrap_or_default(), Vector::default());
             all.extend((earlier.stamps().chain([old])).filter(|own| own.1 != write.writer));
             all
         }));

@@ -45,9 +45,12 @@ impl Node {
 
     fn row(&self) -> Row {
         match &self.values {
-            Some(values) => {
-                (self.stamps).present(key(), FIELDS.into_iter().zip(values.clone()).collect())
-            }
+            Some(values) => (self.stamps).present(
+                key(),
+                FIELDS.into_iter().zip(values.clone()).collect(),
+                self.writer,
+                &[],
+            ),
             None => self.stamps.absent(key()),
         }
     }
@@ -70,7 +73,11 @@ impl Node {
             field: FIELDS[2],
             amount,
             value_max: VALUE_MAX,
-            since: if op == Op::Insert { 0 } else { self.writer },
+            since: if self.count() == Some(amount) {
+                10 * self.writer + now_us
+            } else {
+                self.writer
+            },
         };
         let write = Write {
             op,
@@ -102,10 +109,11 @@ impl Node {
 
     fn pull(&mut self, theirs: &Row) -> Vec<Loss> {
         let mut row = self.row();
+        let life = row.life;
         let losses = row.merge(theirs).unwrap();
         if row != self.row() {
             self.values = (row.exists()).then(|| row.cells.iter().map(Cell::plain).collect());
-            self.stamps.store(&row, &FIELDS);
+            self.stamps.store(&row, &FIELDS, row.life != life);
         }
         assert_eq!(self.row(), row, "what is stored gives the merged state");
         losses
@@ -273,17 +281,28 @@ fn both_peers_list_the_loser_of_two_concurrent_writes() {
 #[test]
 fn a_peer_from_a_dump_does_not_count_twice() {
     for (base, amount, added) in [
-        (0, 10, 0),
+        (100, 10, 0),
         (0, 10, 1),
         (0, -10, 1),
         (100, -30, -1),
         (100, -100, 5),
     ] {
-        let (mut original, mut loaded) = (Node::with(1, 1, base), Node::with(2, 1, base + amount));
+        let (mut original, mut loaded) = (Node::with(1, 1, base), Node::with(99, 1, base + amount));
         original.write(0, 1, amount, 5);
         loaded.write(0, 2, added, 5);
         original.pull(&loaded.row());
         assert_eq!(original.count(), Some(base + amount + added));
+    }
+}
+
+#[test]
+fn an_insert_of_a_peer_adds_to_a_count_from_before_sync() {
+    for added in [0, 1] {
+        let (mut old, mut new) = (Node::with(2, 1, 50), Node::new(1));
+        old.write(0, 1, added, 5);
+        new.write(0, 1, 1, 5);
+        new.pull(&old.row());
+        assert_eq!(new.count(), Some(51 + added));
     }
 }
 
@@ -302,7 +321,7 @@ fn the_rows_of_a_peer_are_bounded() {
         |row| {
             row.cells[2] = Cell::Counter(Counter {
                 base: Some(0),
-                since: 0,
+                since: Some(0),
                 tallies: [(1, Tally(5, i128::MIN))].into(),
             });
         },

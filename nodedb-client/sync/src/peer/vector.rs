@@ -9,9 +9,16 @@ use super::Writer;
 /// The most writers in a vector. It forgets the oldest, so that a stale value of theirs would count as a conflict.
 const ENTRIES_MAX: usize = 64;
 
-/// The time of a write in microseconds since 1970, and its writer. The default is that of a value from before sync.
+/// The time of a write in microseconds since 1970, and its writer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Stamp(pub u64, pub Writer);
+
+impl Stamp {
+    /// The stamp of a default that a node has filled in, because a row lacked the column.
+    pub const FILLED: Stamp = Stamp(0, 0);
+    /// The stamp of a value from before sync. It wins over a default, and loses to every write.
+    pub const ORIGINAL: Stamp = Stamp(0, 1);
+}
 
 /// A set of writes: for each writer, those up to a time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use nodedb_bridge::plan::OnConflict;
 use nodedb_planner::plan::Watched;
 use nodedb_sync::Op;
 use nodedb_sync::peer::{Addition, Write, Writer};
-use nodedb_types::{Collection, Failure, Result, Value};
+use nodedb_types::{Collection, CommitTs, Failure, Result, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::tracked::formatted;
@@ -47,7 +47,8 @@ pub(super) fn writer(worker: &Worker, table: &Collection) -> Writer {
 /// Describes a local write for the peers. `columns` are the shared columns that have a new value in `row`. Returns `None`
 /// for an update without any.
 pub(super) fn local_write(
-    (table, writer): (&Collection, Writer),
+    table: &Collection,
+    (writer, CommitTs(now)): (Writer, CommitTs),
     op: Op,
     (old, row): (Option<&Watched>, &Watched),
     columns: impl Iterator<Item = usize>,
@@ -63,12 +64,7 @@ pub(super) fn local_write(
         write.key = Vec::from_iter(table.key.iter().map(|at| formatted(&row.values[*at])));
     }
     // The epoch is the commit timestamp at which the table got the option.
-    let synced = table
-        .properties
-        .synced
-        .as_ref()
-        .filter(|_| op != Op::Insert);
-    let since = synced.map_or(0, |own| own.epoch);
+    let epoch = table.properties.synced.as_ref().map_or(0, |own| own.epoch);
     let mut is_write = op != Op::Update;
     for at in columns {
         is_write = true;
@@ -87,7 +83,7 @@ pub(super) fn local_write(
             field: at,
             amount,
             value_max: counter.value_max,
-            since,
+            since: if before.unwrap_or(0) == 0 { now } else { epoch },
         }));
     }
     Ok(is_write.then_some(write))

@@ -338,7 +338,8 @@ async fn stamp(
                 .iter()
                 .copied()
                 .filter(|at| shared.contains(at));
-            peer::local_write((table, *writer), step.op, (step.old, step.row), columns)
+            let by = (*writer, worker.node.clock.now());
+            peer::local_write(table, by, step.op, (step.old, step.row), columns)
         });
         let stamping = Stamping {
             op: step.op,

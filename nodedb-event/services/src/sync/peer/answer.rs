@@ -15,6 +15,7 @@ use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::peer::PeerKey;
 use nodedb_bridge::runtime::until;
 use nodedb_control::session::Session;
+use nodedb_control::session::budget::limit;
 use nodedb_expr::name::denied;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_sync::peer::{Digests, Offered, REQUEST_BYTES_MAX, Reply, Request, Wanted};
@@ -26,6 +27,7 @@ use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::persist::sync::PAGE_ROWS;
 use nodedb_transaction::shutdown::Stage;
 use nodedb_types::limits::{PEER_KEYS_MAX, SYNC_POLL_MS, SYNC_REPLY_BYTES_MAX};
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState, key};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -134,7 +136,12 @@ impl Offer {
                         table.clone(),
                         fields,
                     )));
+                    let differs = |at: &usize| {
+                        indexes.binary_search(at).is_err()
+                            && table.column(&wanted.columns[*at].name).is_some()
+                    };
                     tables.push(Offered {
+                        differing: (0..wanted.columns.len()).find(differs),
                         compared: indexes,
                         ..Offered::default()
                     });
@@ -200,6 +207,8 @@ struct Body {
     text: String,
     /// The number of lines of each table.
     rows: Vec<usize>,
+    /// The role's limit `rows_returned`, which holds for each table.
+    rows_max: Option<u64>,
     memory: Charge,
 }
 
@@ -214,6 +223,9 @@ impl Body {
         self.text.extend([&line.text, "\n"]);
         if let Some(rows) = self.rows.last_mut() {
             *rows += 1;
+            if let Some(max) = self.rows_max.filter(|max| *rows as u64 > *max) {
+                return Err(Limit::RowsReturned.exceeded(max));
+            }
         }
         Ok(())
     }
@@ -338,6 +350,7 @@ async fn read(
     let mut body = Body {
         text: String::new(),
         rows: Vec::new(),
+        rows_max: limit(session, Limit::RowsReturned),
         memory: Charge::new(session.account()),
     };
     let all = || (request.tables.iter().zip(&offer.tables)).zip(&offer.compared);

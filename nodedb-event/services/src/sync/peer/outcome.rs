@@ -110,7 +110,9 @@ impl Outcome {
                 now_us,
             ),
         }
-        stamps.peers.store(&new, &compared.fields);
+        stamps
+            .peers
+            .store(&new, &compared.fields, new.life != old.life);
         Ok(Some(Outcome {
             index,
             has_row: old.exists(),

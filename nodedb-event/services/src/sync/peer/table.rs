@@ -20,6 +20,8 @@ use nodedb_transaction::catalog::sync::{shared_columns, stamps_key};
 use nodedb_transaction::execute::nested::RunAs;
 use nodedb_transaction::execute::read;
 use nodedb_transaction::persist::sync::{self, Data, Entry, PAGE_ROWS};
+use nodedb_transaction::write::is_identical;
+use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, DatabaseId, Result, ShardId, Value, budget, key, text};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -115,6 +117,8 @@ pub(super) struct Compared {
     counters: Vec<Option<CounterType>>,
     /// The key, the `fields`, and then the other shared columns.
     pub selected: Vec<usize>,
+    /// For each position, the default that `ADD COLUMN` has given to the older rows, or NULL.
+    added: Vec<Value>,
 }
 
 impl Compared {
@@ -126,7 +130,9 @@ impl Compared {
         let counters = selected[table.key.len()..]
             .iter()
             .map(|at| CounterType::of(&table, *at));
+        let added = |row: &Arc<[u8]>| RowView::new(row).ok()?.to_values(&table.types()).ok();
         Arc::new(Compared {
+            added: table.added.as_ref().and_then(added).unwrap_or_default(),
             database,
             counters: counters.collect(),
             selected,
@@ -163,17 +169,21 @@ impl Compared {
         let Some(values) = &stored.values else {
             return Ok((stamps.peers.absent(key), stamps));
         };
-        let mut plain = Vec::with_capacity(cells);
+        let (mut plain, mut filled) = (Vec::with_capacity(cells), Vec::new());
         for (cell, value) in values[key.len()..].iter().take(cells).enumerate() {
+            let at = self.position(cell);
+            let added = self.added.get(at).filter(|own| !own.is_null());
+            filled.extend(added.filter(|own| is_identical(own, value)).map(|_| at));
             plain.push((
-                self.position(cell),
+                at,
                 match self.counters[cell] {
                     Some(counter) => Plain::Count(counter.units(value)?),
                     None => Plain::Text((!value.is_null()).then(|| formatted(value))),
                 },
             ));
         }
-        Ok((stamps.peers.present(key, plain), stamps))
+        let since = (self.table.properties.synced.as_ref()).map_or(0, |own| own.epoch);
+        Ok((stamps.peers.present(key, plain, since, &filled), stamps))
     }
 
     /// Converts the value of the cell with this index to its column's type.

@@ -336,10 +336,14 @@ impl Puller<'_> {
 
     fn show_synced(&self) {
         let problem = |(table, offered): (&Arc<Collection>, &Offered)| {
-            let why = String::from_iter(offered.problem.as_ref()?.chars().take(PROBLEM_CHARS_MAX));
+            let name = table.name.wanted();
+            if let Some(why) = &offered.problem {
+                let why = String::from_iter(why.chars().take(PROBLEM_CHARS_MAX));
+                return Some(format!("table \"{name}\" is left out: {why}"));
+            }
+            let column = &table.columns[*fields_of(table).get(offered.differing?)?].name;
             Some(format!(
-                "table \"{}\" is left out: {why}",
-                table.name.wanted()
+                "column \"{column}\" of table \"{name}\" is left out: the peer defines it differently"
             ))
         };
         let tables = self.definition.tables.iter().zip(&self.offered);
