@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use nodedb_query::{Bound, restricted};
 use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_transaction::node::principal::Basis;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{RelationName, Result, untrusted_json};
 
@@ -35,6 +36,8 @@ pub(super) fn refresh(session: &mut Session) {
         own.uid = own
             .subject
             .as_ref()
+            // The subject of an anonymous client is its address, which serves only its budget.
+            .filter(|_| !matches!(login.principal.basis(), Some(Basis::Anonymous)))
             .map(|own| own.name.clone())
             .or_else(|| {
                 let claims = untrusted_json::parse(claims?).ok()?;

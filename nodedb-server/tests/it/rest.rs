@@ -138,6 +138,8 @@ fn a_request_that_fails_changes_nothing() {
     let few = ("Prefer", "handling=strict, max-affected=1");
     for (request, headers, body, expected) in [
         ("PATCH books", &[][..], title, "400 21000"),
+        ("DELETE books?id=eq.3&limit=eq.1", &[], "", "400 PGRST100"),
+        ("DELETE books?id=eq.3&title", &[], "", "400 PGRST100"),
         (
             "DELETE books?select=authors!inner()&authors.id=eq.1",
             &[],
@@ -194,6 +196,10 @@ fn every_login_is_restricted() {
         refusal(read("books?select=secret_tags(*)", &[ADA])),
         "403 42501"
     );
+    assert_eq!(
+        refusal(read("books", &[("Database", "nodedb")])),
+        "401 PGRST302"
+    );
     // nodedb, without a password
     assert_eq!(
         refusal(read("books", &[("Authorization", "Basic bm9kZWRiOg==")])),
@@ -246,6 +252,45 @@ fn an_error_shows_only_values_that_the_client_can_read() {
         details("POST authors", r#"{"id": 1, "name": ""}"#),
         Json::Null
     );
+    node.stop().expect("stops");
+}
+
+#[test]
+fn the_fields_of_documents_are_written_and_compared() {
+    let folder = Folder::new();
+    let node = serve(&folder, 1, "visitor");
+    for text in [
+        "CREATE COLLECTION docs",
+        "GRANT ALL ON docs TO visitor",
+        "GRANT RESTRICTED ACCESS ON docs",
+    ] {
+        sql(&node, text);
+    }
+    let (defaults, rows) = (
+        ("Prefer", "missing=default"),
+        r#"[{"a": 1}, {"a": 2, "b": "x"}]"#,
+    );
+    assert_eq!(
+        send(&node, "POST docs?columns=a,b", &[defaults], rows).0,
+        201
+    );
+    assert_eq!(get(&node, "docs?select=b&a=eq.1"), json!([{"b": null}]));
+    for filter in ["a=isdistinct.1", "b=in.(x,y)"] {
+        assert_eq!(
+            get(&node, &format!("docs?select=a&{filter}")),
+            json!([{"a": 2}])
+        );
+    }
+    node.stop().expect("stops");
+}
+
+#[test]
+fn a_visitor_has_the_budget_of_its_address_and_no_identity() {
+    let folder = Folder::new();
+    let node = serve(&folder, 1, "visitor");
+    sql(&node, "CREATE FUNCTION who() RETURNS json LANGUAGE sql
+        AS 'SELECT json_build_array(auth.uid(), auth.role(), (SELECT max(subject) FROM ndb_budget_use))'");
+    assert_eq!(get(&node, "rpc/who"), json!([null, "visitor", "127.0.0.1"]));
     node.stop().expect("stops");
 }
 

@@ -88,7 +88,8 @@ pub(super) async fn authenticate(
     }
     let is_rest = rest::has(path);
     let admitted = if is_rest && rest::login::is_anonymous(headers, &certified) {
-        rest::login::anonymous(&server.node, &server.rest, origin).map(|own| (own, How::Nothing))
+        rest::login::anonymous(&server.node, &server.rest, headers, origin)
+            .map(|own| (own, How::Nothing))
     } else {
         admit(&server, &admission, headers, origin, certified).await
     };

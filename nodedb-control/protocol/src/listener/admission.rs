@@ -24,7 +24,7 @@ use nodedb_bridge::budget::descriptors::{self, Eviction, Opening, Openings};
 use nodedb_bridge::budget::share::{Claimant, Permit, Shares};
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::{Origin, Via};
-use nodedb_transaction::node::principal::Principal;
+use nodedb_transaction::node::principal::{Basis, Principal};
 use nodedb_transaction::node::registry::too_many_clients;
 use nodedb_types::Result;
 use nodedb_types::limits::{CONNECTIONS_MAX, OPENING_BYTES, OPENINGS_MAX, OPENINGS_MIN};
@@ -157,14 +157,18 @@ impl Admission {
         Ok(())
     }
 
-    /// Like [`Admission::count_for`], for an HTTP connection, which has no session while it is idle. An end user keeps as many
+    /// Like [`Admission::count_for`], for an HTTP connection, which has no session while it is idle. A restricted login keeps as many
     /// as its budget has sessions. Further ones stay openings: they may be those of a proxy, so they are not refused.
     pub(crate) fn count_http(&self, node: &Node, principal: &Principal) -> Result<()> {
         let (claimant, is_restricted) = (principal.claimant(), principal.is_restricted());
         self.0.is_restricted.store(is_restricted, Ordering::Relaxed);
         self.schedule_as((claimant != Claimant::Superuser).then_some(claimant));
+        // Anybody can be anonymous, so that protects no connection from eviction.
+        if matches!(principal.basis(), Some(Basis::Anonymous)) {
+            return Ok(());
+        }
         let is_new = matches!(*self.state(), State::Opening(_));
-        let payer = (is_new && principal.subject().is_some()).then(|| principal.payer(node));
+        let payer = (is_new && is_restricted).then(|| principal.payer(node));
         let Some(most) = payer.and_then(|own| own.budget.of_each(Limit::Sessions, true)) else {
             return self.count(node, claimant, None);
         };

@@ -1,6 +1,6 @@
 //! What functions and triggers learn of a request, and what they add to its response. Both travel in settings.
 //!
-//! Whoever writes a function need not be trusted with the credentials of its callers, or with the origin of the console. So
+//! The author of a function need not be trusted with the credentials of its callers, or with the origin of the console. So
 //! a function sees no credentials, and cannot set the headers that protect a response or delimit it.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};

@@ -98,15 +98,33 @@ fn operation(
             }
             sql!("{} {} {}", left, words(operator), right)
         }
-        // One parameter, so that lists of all lengths share a plan.
         Operation::In(elements) => {
             let elements = match &elements[..] {
                 [only] if only.is_empty() => &[],
                 all => all,
             };
-            sql!("{} = ANY ({})", left, builder.text(array_text(elements))?)
+            if of.is_some() || elements.is_empty() {
+                // One parameter, so that lists of all lengths share a plan.
+                return Ok(sql!(
+                    "{} = ANY ({})",
+                    left,
+                    builder.text(array_text(elements))?
+                ));
+            }
+            // The field of a document is compared with each value as a text, a number or a Boolean.
+            builder.count_terms(elements.len())?;
+            let list = elements.iter().map(|own| builder.text(own));
+            sql!(
+                "{} IN ({})",
+                left,
+                Sql::list(list.collect::<Result<Vec<_>>>()?)
+            )
         }
         Operation::Is(truth) => sql!("{} IS {}", left, words(truth)),
+        // Only `=` compares the field of a document as a number or a Boolean too.
+        Operation::IsDistinct(value) if of.is_none() => {
+            sql!("({} = {}) IS NOT TRUE", left, builder.text(value)?)
+        }
         Operation::IsDistinct(value) => sql!("{} IS DISTINCT FROM {}", left, builder.text(value)?),
         Operation::Search {
             function,

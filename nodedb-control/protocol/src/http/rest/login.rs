@@ -3,26 +3,29 @@
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::principal::{Basis, Principal, Restricted};
-use nodedb_types::role::{Right, Role};
+use nodedb_types::role::{Right, Role, Subject};
 use nodedb_types::{Failure, SqlState};
 use serde_json::json;
 
 use super::Settings;
 use super::error::Error;
+use crate::admission::claimant_of_origin;
 use crate::http::listener::Certified;
-use crate::http::sessions;
+use crate::http::{DATABASE_HEADER, sessions};
 use crate::listener::jwt;
 use crate::login::{Admitted, Credentials};
 
 const NO_ANONYMOUS_ROLE: &str = "Anonymous access is disabled";
 
-fn restricted(role: Arc<Role>, basis: Basis, claims: Option<String>) -> Principal {
+fn restricted(role: Arc<Role>, basis: Basis, visitor: Option<(Subject, String)>) -> Principal {
+    let (subject, claims) = visitor.unzip();
     let terms = Restricted {
         restriction: Default::default(),
-        subject: None,
+        subject,
         claims,
         expires_us: i64::MAX,
         basis,
@@ -39,27 +42,35 @@ pub(in crate::http) fn is_anonymous(headers: &HeaderMap, certified: &Certified) 
     certified.0.is_none() && !names.iter().any(|name| headers.contains_key(*name))
 }
 
-/// Logs a client in as the anonymous role. Fails with 28000 if there is none, or if it is a superuser.
+/// Logs a client in as the anonymous role, to the default database. Fails with 28000 if there is no such role, or if it is a
+/// superuser.
 pub(in crate::http) fn anonymous(
     node: &Node,
     settings: &Settings,
+    headers: &HeaderMap,
     origin: Origin,
 ) -> Result<Admitted, Failure> {
-    let name = settings.anonymous_role.as_deref();
-    let role = name.and_then(|name| node.catalogs.shared().role(name));
-    let role = role
-        .filter(|role| !role.has(Right::Superuser))
-        .ok_or_else(|| {
-            let failure = Failure::new(SqlState::InvalidAuthorization, NO_ANONYMOUS_ROLE);
-            match name {
-                Some(_) => failure.with_hint(
-                    "The role of --rest-anonymous-role must exist, and must not be a superuser.",
-                ),
-                None => failure,
-            }
-        })?;
+    let refused = Failure::new(SqlState::InvalidAuthorization, NO_ANONYMOUS_ROLE);
+    let Some(name) = &settings.anonymous_role else {
+        return Err(refused);
+    };
+    // Every role may connect to a new database, but the setting was made for one.
+    if headers.contains_key(DATABASE_HEADER) {
+        return Err(refused.with_hint("A request with the header Database needs a token."));
+    }
+    let role = node.catalogs.shared().role(name);
+    let Some(role) = role.filter(|role| !role.has(Right::Superuser)) else {
+        let hint = "The role of --rest-anonymous-role must exist, and must not be a superuser.";
+        return Err(refused.with_hint(hint));
+    };
     let claims = format!("{{\"role\": {}}}", json!(*role.name));
-    let principal = restricted(role, Basis::Anonymous, Some(claims));
+    // Each address has its own budget and shares, so that one visitor cannot stop the others (B2).
+    let address = match claimant_of_origin(origin) {
+        Claimant::Address(address) => address.to_string(),
+        _ => String::new(),
+    };
+    let subject = Subject::new("\0anonymous", &address);
+    let principal = restricted(role, Basis::Anonymous, Some((subject, claims)));
     Ok(Admitted::new(principal, origin, None, None))
 }
 

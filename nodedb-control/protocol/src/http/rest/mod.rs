@@ -41,7 +41,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use nodedb_control::session::Session;
@@ -63,6 +63,11 @@ const FUNCTIONS: &str = "/rest/v1/rpc/";
 
 /// The largest body. It is twice what a restricted session may write in one transaction by default.
 const BODY_BYTES_MAX: usize = 32 << 20;
+
+/// A function can answer with HTML. Such a page must not get the origin of the console, or the password saved for it.
+const SANDBOX: HeaderValue = HeaderValue::from_static(
+    "default-src 'none'; frame-ancestors 'none'; form-action 'none'; sandbox",
+);
 
 /// The settings of the REST API.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -171,8 +176,9 @@ pub(super) async fn as_postgrest(
     }
     let (method, is_call) = (request.method().clone(), path.starts_with(FUNCTIONS));
     let authorization = request.headers().get(header::AUTHORIZATION).cloned();
-    let response = next.run(request).await;
+    let mut response = next.run(request).await;
     let Some(failure) = response.extensions().get::<Failure>() else {
+        (response.headers_mut()).insert(header::CONTENT_SECURITY_POLICY, SANDBOX);
         return response;
     };
     let error = match response.status() {

@@ -19,6 +19,8 @@ pub(super) struct Query {
     pub on_conflict: Option<Vec<String>>,
     /// The arguments of a function that is called by `GET`.
     pub arguments: Vec<(String, String)>,
+    /// The name of a parameter that has no value, or of a limit or an offset that is no number.
+    pub ignored: Option<String>,
     /// The parameters in the order of their names, for `Content-Location`.
     pub canonical: String,
 }
@@ -98,6 +100,7 @@ impl Query {
             columns: names("columns")?,
             on_conflict: names("on_conflict")?,
             arguments: Vec::new(),
+            ignored: (all.iter().find(|own| own.1.is_none())).map(|own| own.0.clone()),
             canonical: canonical(&all),
         };
         if query.root == Level::default() {
@@ -139,9 +142,12 @@ impl Query {
     fn add_clause(&mut self, name: &str, word: &str, value: &str) -> Result<()> {
         let mut path = parse("tree path", name, grammar::dotted)?;
         path.pop();
-        let level = self.level(&path)?;
         // PostgREST ignores a limit or an offset that is no number.
-        let number = value.trim().parse().ok();
+        let number: Option<i64> = value.trim().parse().ok();
+        if number.is_none() && word != "order" {
+            self.ignored = Some(name.to_owned());
+        }
+        let level = self.level(&path)?;
         match word {
             "limit" => level.range.limit = number,
             "offset" => level.range.offset = number.unwrap_or(0),

@@ -102,8 +102,9 @@ impl Scanner {
         Mismatch
     }
 
-    /// Fails at the current position, where `wanted` should be.
+    /// Fails at the current position, where only `wanted` would do.
     pub(super) fn fail(&mut self, wanted: &str) -> Mismatch {
+        self.expectation = None;
         self.miss(self.at, [wanted.to_owned()])
     }
 

@@ -27,7 +27,7 @@ use crate::http::visible::Visible;
 
 /// How similar the name of a table or a function must be to a missing one, to be suggested.
 pub(super) const CLOSE: f64 = 0.75;
-/// The same for the name of a relationship, and for a list of parameters.
+/// How similar the name of a relationship or a list of parameters must be, to be suggested.
 pub(super) const LOOSE: f64 = 0.33;
 /// Nothing is suggested for a longer text, because the comparison takes quadratic time.
 const COMPARED_BYTES_MAX: usize = 512;
@@ -125,7 +125,7 @@ impl Context {
 pub(super) struct Schema {
     pub name: String,
     context: Context,
-    /// Those that were looked up, so that each view is bound once.
+    /// The relations that were looked up, so that each view is bound once.
     relations: RefCell<HashMap<RelationName, Rc<Relation>>>,
 }
 

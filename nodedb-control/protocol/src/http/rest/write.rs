@@ -75,9 +75,12 @@ impl Writer<'_, '_> {
     fn value(&mut self, row: &Members<'_>, (name, of): (&str, DataType)) -> Result<Sql> {
         // The field of a document gives its parameter no type.
         let hint = (of == DataType::Jsonb).then_some(of);
+        let is_column = self.target.relation.type_of(name).is_some();
         match row.get(name) {
             Some(json) => self.builder.json(json, of, hint),
-            None if self.request.preferences.has("missing", "default") => Ok(sql!("DEFAULT")),
+            None if is_column && self.request.preferences.has("missing", "default") => {
+                Ok(sql!("DEFAULT"))
+            }
             None => self.builder.parameter(Value::Null, hint),
         }
     }
@@ -91,6 +94,18 @@ impl Writer<'_, '_> {
 
     /// The `WHERE` condition of an update or a deletion. Fails with 21000 if there is no filter.
     fn chosen_rows(&mut self, command: &str) -> Result<Sql> {
+        // It may be meant as a filter on a column of that name, without which more rows would change.
+        let unused = [
+            self.query.ignored.as_deref(),
+            self.query.on_conflict.as_ref().map(|_| "on_conflict"),
+            (self.query.columns.as_ref().filter(|_| command == "DELETE")).map(|_| "columns"),
+        ];
+        if let Some(name) = unused.into_iter().flatten().next() {
+            let message =
+                format!("the parameter \"{name}\" would have no effect on this {command}");
+            let hint = "To filter by a column of this name, put the name in double quotes.";
+            return Err(Error::new(400, "PGRST100", message).with_hint(hint.to_owned()));
+        }
         if self.query.root.range.offset > 0 {
             return Err(Failure::unsupported("an offset in an update or a deletion").into());
         }

@@ -93,7 +93,7 @@ fn errors_say_what_was_expected() {
             17,
             r#"'t' expecting "," or end of input"#,
         ),
-        ("or=eq.(a)", 6, r#""(" expecting "not" or operator"#),
+        ("or=eq.(a)", 3, r#""e" expecting "(""#),
         (
             "or=()",
             4,
