@@ -22,7 +22,8 @@ use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::node::space::charge_reserve;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::role::Role;
-use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::schema::ReferenceTiming;
+use nodedb_types::{ActorId, Collection, Column, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Session;
 
@@ -54,9 +55,17 @@ pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> 
     };
     // A row of a partition may have been written through a table above it.
     let mut tables = std::iter::successors(catalog.collection(table), |own| catalog.parent(own));
+    let is_readable = |of: &Arc<Collection>| of.access.opened.contains(&Part::Whole) && !hides(of);
     let is_open = |of: &Arc<Collection>| {
-        of.access.opened.contains(&Part::Whole)
-            && !has_trusted_before_trigger(of, |id| catalog.routine_by_id(id).cloned())
+        // The detail of a foreign key can show values of the referenced table.
+        let mut referenced = of
+            .references
+            .iter()
+            .map(|key| catalog.collection_by_id(key.to));
+        is_readable(of)
+            && has_only_values_of_client(catalog, of)
+            && (failure.code() != SqlState::ForeignKeyViolation
+                || referenced.all(|own| own.is_some_and(is_readable)))
     };
     let is_plain = failure.context().is_none() && catalog.collection(table).is_some_and(is_open);
     if session.inputs.is_restricted && !is_plain || tables.any(hides) {
@@ -64,6 +73,27 @@ pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> 
     } else {
         failure
     }
+}
+
+/// Whether a row that a table refuses outside of a routine can hold nothing from trusted code. Such values could come from a
+/// trigger, from a default that calls a function, or from an earlier routine whose row a deferred constraint checks.
+fn has_only_values_of_client(catalog: &Snapshot, table: &Collection) -> bool {
+    let is_harmless = |default: &str| {
+        let function = default.split('(').next().unwrap_or_default();
+        let calls = default.matches('(').count();
+        calls == 0 || calls == 1 && ["nextval", "now", "gen_random_uuid"].contains(&function)
+    };
+    let is_plain =
+        |own: &Column| own.domain.is_none() && own.default.as_deref().is_none_or(is_harmless);
+    table.columns.iter().all(is_plain)
+        && table
+            .references
+            .iter()
+            .all(|own| own.timing == ReferenceTiming::Always)
+        && catalog
+            .indexes_of(table.id)
+            .all(|own| own.properties.exclusion.is_none())
+        && !has_trusted_before_trigger(table, |id| catalog.routine_by_id(id).cloned())
 }
 
 /// No role has this id: it may do what everybody may.

@@ -246,6 +246,11 @@ fn an_error_shows_only_values_that_the_client_can_read() {
     );
     sql(&node, "GRANT RESTRICTED ACCESS ON FUNCTION leak");
     assert_eq!(details("POST rpc/leak", ""), Json::Null);
+    sql(
+        &node,
+        "ALTER TABLE tags ALTER name SET DEFAULT current_setting('server_version')",
+    );
+    assert_eq!(details("POST tags", "{}"), Json::Null);
     sql(&node, "ALTER TABLE authors ENABLE ROW LEVEL SECURITY");
     sql(&node, "CREATE POLICY everybody ON authors USING (true)");
     assert_eq!(
@@ -275,6 +280,9 @@ fn the_fields_of_documents_are_written_and_compared() {
         201
     );
     assert_eq!(get(&node, "docs?select=b&a=eq.1"), json!([{"b": null}]));
+    sql(&node, "ALTER TABLE docs ADD tag int REFERENCES tags");
+    let orphans = send(&node, "DELETE docs?select=tags()&tags=is.null", &[], "");
+    assert_eq!(refusal(orphans), "400 42703");
     for filter in ["a=isdistinct.1", "b=in.(x,y)"] {
         assert_eq!(
             get(&node, &format!("docs?select=a&{filter}")),

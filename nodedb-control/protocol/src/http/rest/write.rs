@@ -92,6 +92,23 @@ impl Writer<'_, '_> {
         conditions.collect::<Result<_>>().map(all_of)
     }
 
+    /// Fails with 42703 for a filter that names an embedding. In a document it would be a missing field, and so be NULL.
+    fn check_filters(&self, conditions: &[Condition]) -> Result<()> {
+        let relation = &self.target.relation;
+        conditions.iter().try_for_each(|condition| match condition {
+            Condition::Group { parts, .. } => self.check_filters(parts),
+            Condition::Filter(field, _)
+                if relation.has_documents
+                    && relation.type_of(&field.name).is_none()
+                    && self.query.root.embedding(&field.name).is_some() =>
+            {
+                let message = format!("column {}.{} does not exist", relation.name, field.name);
+                Err(Failure::new(SqlState::UndefinedColumn, message).into())
+            }
+            Condition::Filter(..) => Ok(()),
+        })
+    }
+
     /// The `WHERE` condition of an update or a deletion. Fails with 21000 if there is no filter.
     fn chosen_rows(&mut self, command: &str) -> Result<Sql> {
         // It may be meant as a filter on a column of that name, without which more rows would change.
@@ -106,6 +123,7 @@ impl Writer<'_, '_> {
             let hint = "To filter by a column of this name, put the name in double quotes.";
             return Err(Error::new(400, "PGRST100", message).with_hint(hint.to_owned()));
         }
+        self.check_filters(&self.query.root.conditions)?;
         if self.query.root.range.offset > 0 {
             return Err(Failure::unsupported("an offset in an update or a deletion").into());
         }
