@@ -388,6 +388,43 @@ describe("the bridge", () => {
     port.close();
   });
 
+  test("a renderer is held to its budget", async () => {
+    await using own = await open(":memory:");
+    await own.query("CREATE TABLE n AS SELECT 1 AS id");
+    await own.query("GRANT ALL ON n TO PUBLIC");
+    await own.query("GRANT RESTRICTED ACCESS ON n");
+    const window = async role => {
+      const { port1, port2 } = new MessageChannel();
+      await host(own, port1, { role }).catch(error => (port2.close(), Promise.reject(error)));
+      return connect(port2);
+    };
+    const limited = async (limit, value) => {
+      await own.query(`CREATE ROLE ${limit}`);
+      await own.query(`ALTER ROLE ${limit} BUDGET (${limit} = '${value}')`);
+      return window(limit);
+    };
+    for (const [limit, value, work] of [
+      ["rows_returned", 5, ada => ada.query("SELECT generate_series(1, 10)")],
+      ["sessions", 1, async () => (await window("sessions")).query("SELECT 1")],
+      ["live_queries", 1, ada => Promise.all([1, 2].map(() => ada.live("LIVE SELECT id FROM n").next()))],
+      ["requests_per_second", 1, ada => Promise.all(Array.from({ length: 50 }, () => ada.query("SELECT 1")))],
+    ]) {
+      await assert.rejects(work(await limited(limit, value)), { code: "53N01", message: new RegExp(limit) }, limit);
+    }
+
+    // The main process gets the row's lock when the idle transaction is ended.
+    const ada = await limited("transaction_timeout", "2s");
+    await own.query("SET lock_timeout = '60s'");
+    await assert.rejects(
+      ada.transaction(async tx => {
+        await tx.query("UPDATE n SET id = 2");
+        await own.query("UPDATE n SET id = id + 10");
+      }),
+    );
+    assert.equal(await one(own, "SELECT id FROM n"), 11);
+    assert.equal(await ada.transaction(tx => one(tx, "SELECT id FROM n")), 11);
+  });
+
   test("the renderer's module needs nothing of Node.js", async () => {
     const context = vm.createContext({ crypto, setTimeout });
     const loaded = new Map();

@@ -31,7 +31,7 @@ use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_transaction::catalog::Snapshot;
-use nodedb_transaction::node::activity::{Origin, Protocol};
+use nodedb_transaction::node::activity::{Origin, Protocol, Via};
 use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::node::{Counters, Worker};
 use nodedb_transaction::shutdown::{self, FAREWELL};
@@ -51,7 +51,7 @@ use crate::listener::jwt::run_as;
 use crate::login::{self, Demand};
 use crate::relay;
 use crate::shared::Listening;
-use crate::stream::Stream;
+use crate::stream::{Stream, UNIX_CLIENT};
 use answer::{PIECE_BYTES, RowWriter};
 
 /// Requests read ahead of the one that runs.
@@ -136,6 +136,11 @@ async fn converse(
             }
             None => principal,
         };
+        // A pipe has no address, so its session would count as the node's own work, which most limits do not cover.
+        if principal.is_restricted() && connection.origin.client.is_none() {
+            connection.origin.client = Some(UNIX_CLIENT);
+            connection.origin.via = Via::UnixSocket;
+        }
         let admitted = connection
             .admission
             .count_for(&worker.node, principal.claimant());
