@@ -148,6 +148,49 @@ test("PostgreSQL's operators, quotes and types", () => {
   assert.throws(() => db.prepare("SELECT nme FROM d"), { code: "SQLITE_ERROR", sqlstate: "42703", position: 8 });
 });
 
+test("a number that must be text does not change the other values", () => {
+  using db = new Database();
+  db.exec(`CREATE TABLE t (id INT PRIMARY KEY, code TEXT, d JSONB, b BYTEA); INSERT INTO t VALUES (1, '5', '[4,5]');
+    CREATE COLLECTION c`);
+  const many = Array.from({ length: 1000 }, (_, at) => at);
+  const cases = [
+    [1, "SELECT count(*) FROM t WHERE code = ? AND ? < ?", 5, 9, 10],
+    [9, "SELECT ? FROM t WHERE code = ?", 9, 5],
+    [9, "SELECT ? FROM t WHERE code = ? AND id < ?", 9, 5, 1.5],
+    [9, `SELECT ? FROM t WHERE code IN (${many.map(() => "?")})`, 9, ...many],
+    [2 ** 32, "SELECT ? * ? FROM t WHERE code = ? AND ? + ? > 0", 2 ** 16, 2 ** 16, 5, 1, 2],
+    [null, "SELECT d ->> ? FROM t WHERE code = ?", 2 ** 40, 5],
+    ["5", "SELECT d ->> ? FROM t WHERE code = ?", 1, 5],
+    ["a1", "SELECT concat(?, ?, ?) FROM t WHERE code = ?", "a", 1, null, 5],
+    ['{"n": 1}', "UPDATE t SET d = jsonb_build_object('n', ?) WHERE code = ? RETURNING d", 1, 5],
+    ["7", "UPDATE t SET d = ? WHERE ? + ? > 0 RETURNING d", 7, 1, 2],
+    ["007", "UPDATE t SET code = CASE WHEN id = 0 THEN ? ELSE ? END RETURNING code", 1, "007"],
+    ["007", "UPDATE t SET code = coalesce(?, ?) RETURNING code", "007", 1],
+    ["007", "UPDATE t SET code = (SELECT ? WHERE false UNION ALL SELECT ?) RETURNING code", 1, "007"],
+    ["1", "SELECT coalesce(?, ?)", 1, "a"],
+    [4, "UPDATE t SET b = ? RETURNING length(b)", String.raw`a\\b`],
+    [1, "UPDATE t SET id = length(?) RETURNING id", Buffer.of(255)],
+    [
+      "number string",
+      "INSERT INTO c (id, n, s) VALUES (?, ?, ?) RETURNING jsonb_typeof(document->'n') || ' ' || jsonb_typeof(document->'s')",
+      "a",
+      1,
+      "007",
+    ],
+    [1, "SELECT count(*) FROM c WHERE n = ? AND s = ?", 1, "007"],
+    [1, "SELECT coalesce(count(*), 0) FROM c WHERE n = ? AND s = ?", 1, "007"],
+  ];
+  // The second round uses the encodings that the first has found.
+  for (let round = 0; round < 2; round++) {
+    db.exec("BEGIN");
+    for (const [wanted, sql, ...values] of cases) assert.equal(db.prepare(sql).pluck().get(values), wanted, sql);
+    db.exec("UPDATE t SET code = '5', d = '[4,5]'; DELETE FROM c; COMMIT");
+  }
+  for (const sql of ["UPDATE t SET code = ?", "INSERT INTO t (id, code) VALUES (2, 'a'), (3, ?)"]) {
+    assert.throws(() => db.prepare(sql).run(Buffer.from("A")), { code: "SQLITE_MISMATCH" }, sql);
+  }
+});
+
 test("the last row id of every kind of table", () => {
   const data = path.join(scratch, "kinds");
   using db = new Database(data);

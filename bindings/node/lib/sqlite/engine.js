@@ -14,8 +14,9 @@ const { Session } = require("../session.js");
 const { Parameters } = require("../values.js");
 const { Cursor } = require("./cursor.js");
 const { unsupported } = require("./errors.js");
+const { fit, undetermined } = require("./fit.js");
 const { pragma } = require("./pragma.js");
-const { ENCODINGS, signatureOf } = require("./values.js");
+const { asLiteral, asType, asWide, fixedTypes, signatureOf, typesOf } = require("./values.js");
 
 /** The statements, and the tables, of which the engine remembers what the server has said. */
 const REMEMBERED_MAX = 1000;
@@ -26,6 +27,7 @@ const PREPARED = "nodedb_statement";
 const WRITER_LOCK = 0x73716c697465;
 /** The errors of a statement whose parameters may fit with other types. */
 const TYPE_ERRORS = ["42883", "42804", "42846", "42725", "42P08", "42P18"];
+const TEXT_TYPES = ["text", "character varying", "character"];
 const SQLITE_BEGIN = /^begin(?: (deferred|immediate|exclusive))?(?: transaction)?$/;
 
 const INTEGER_KEY = `SELECT pg_catalog.quote_ident(a.attname)
@@ -283,35 +285,67 @@ class Engine {
     return this.query(found, constraint, table).length > 0;
   }
 
+  /** The error of a statement whose parameters have these types, if they do not fit. It does not run the statement. */
+  #check(text, types) {
+    try {
+      this.query(`PREPARE ${PREPARED} AS ${text.withTypes(types)}`);
+    } catch (error) {
+      // A literal beside a parameter is read as the type of that parameter.
+      if (TYPE_ERRORS.includes(error.code) || error.code.startsWith("22")) return error;
+      throw error;
+    }
+    this.query(`DEALLOCATE ${PREPARED}`);
+  }
+
+  /**
+   * Yields the ways to send the values, given the types that the server has inferred for their places. SQLite compares and assigns
+   * any two values, so the next way is tried if the types do not fit.
+   */
+  *#encodings(text, values, inferred, fixed) {
+    const typed = types => (value, at) => asType(value, inferred[at], types[at]);
+    for (const encode of [asWide, asLiteral]) yield (value, at) => encode(value, inferred[at]);
+    const choices = values.map((value, at) => typesOf(value, inferred[at]));
+    if (text.isQuery || text.isWrite) {
+      yield typed(fit({ choices, fixed, groups: text.groups(), check: types => this.#check(text, types) }));
+    } else if (choices.filter(types => types.length > 0).length === 1) {
+      // Other statements cannot be checked without running them, so it is not known which of several values does not fit.
+      yield typed(fixed);
+    }
+  }
+
   /** Starts a statement with `suffix` after it, and with the first encoding of the values that fits. */
   #bound(text, all, suffix = "") {
     if (text.indexes.length === 0) return this.#guarded(text.sql + suffix, []);
     const values = text.indexes.map(index => all[index] ?? null);
     const { types, fits } = this.#describe(text);
+    // The server would store its hexadecimal form.
+    if (values.some((value, at) => value instanceof Uint8Array && TEXT_TYPES.includes(types[at]) && text.isAssigned(at))) {
+      throw new DatabaseError({ code: "42804", message: "cannot store a blob in a text column" });
+    }
     const signature = signatureOf(values);
-    const attempts = [fits.get(signature) ?? [], ENCODINGS.map(encode => ({ encode, texts: [] }))].flat();
-    let first;
-    while (attempts.length > 0) {
-      const attempt = attempts.shift();
+    const attempts = fits.has(signature) ? [fits.get(signature)] : [];
+    const fixed = text.unifiesTypes ? fixedTypes(values, types) : [];
+    const encodings = this.#encodings(text, values, types, fixed);
+    for (let first; ;) {
+      const attempt = attempts.pop() ?? {
+        encode: encodings.next().value,
+        texts: fixed.flatMap((type, at) => (type ? at + 1 : [])),
+      };
       const { encode, texts } = attempt;
+      if (!encode) throw first;
       try {
         const sql = texts.length > 0 ? text.withTexts(texts) : text.sql;
-        const cursor = this.#guarded(
-          sql + suffix,
-          values.map((value, at) => encode(value, types[at])),
-        );
+        const cursor = this.#guarded(sql + suffix, values.map(encode));
         remember(fits, signature, () => attempt);
         return cursor;
       } catch (error) {
         // An error with a context comes from a routine, which has already run.
         if (!TYPE_ERRORS.includes(error.code) || error.context) throw error;
         first ??= error;
-        // A string or a null has no type in a place that takes any, such as an argument of concat.
-        const untyped = error.code === "42P18" && Number(/\$(\d+)/.exec(error.message)?.[1]);
-        if (untyped && !texts.includes(untyped)) attempts.unshift({ encode, texts: [...texts, untyped] });
+        const untyped = undetermined(error);
+        if (untyped && !texts.includes(untyped)) attempts.push({ encode, texts: [...texts, untyped] });
       }
     }
-    throw first;
   }
 
   /** Runs a statement to its end, and notes what it has changed. */

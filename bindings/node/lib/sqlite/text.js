@@ -32,6 +32,8 @@ const WRITES = ["insert", "update", "delete", "merge", "upsert"];
 const QUERIES = ["select", "values", "table"];
 const CONTROLS = ["begin", "start", "commit", "end", "rollback", "abort", "savepoint", "release"];
 const INSPECTIONS = ["show", "describe", "desc", "summarize", "explain"];
+/** The constructs that give several expressions one type. */
+const UNIFIERS = "array case coalesce except greatest ifnull intersect least nullif union".split(" ");
 /** Statements that return no rows, except for `CREATE TOKEN`. */
 const SILENT =
   `alter analyze comment create deallocate declare discard do drop grant lock notify prepare refresh reindex reset revoke
@@ -120,8 +122,11 @@ function isPlaceholder(token, before, after) {
 function placeholders(all) {
   const [names, uses] = [[], []];
   if (definesRoutine(all) || all[0].word === "prepare") return { names, uses };
+  /** The token before each open parenthesis. */
+  const openers = [];
   let before;
   for (const [at, token] of all.entries()) {
+    if (token.text === "(") openers[token.depth] = all[at - 1];
     if (!isPlaceholder(token, before, all[at + 1])) {
       before = /^[?:@]$/.test(token.text) ? { kind: "symbol", text: token.text } : token;
       continue;
@@ -135,7 +140,11 @@ function placeholders(all) {
     const isTested =
       /^(is (not )?null|isnull|notnull)\b/.test(wordsOf(all.slice(at + 1, at + 4))) &&
       (before?.word || "(,".includes(before?.text));
-    uses.push({ start: token.start, end: token.end, index, isTested: Boolean(isTested) });
+    const opener = "(,".includes(before?.text) && ",)".includes(all[at + 1]?.text) ? openers[token.depth - 1] : undefined;
+    const list = opener?.word === "in" ? opener : undefined;
+    const isAssigned =
+      token.depth === 0 ? before?.text === "=" : token.depth === 1 && (opener?.word === "values" || opener?.text === ",");
+    uses.push({ start: token.start, end: token.end, index, isTested: Boolean(isTested), list, isAssigned });
     before = token;
   }
   return { names: [...names], uses };
@@ -170,6 +179,7 @@ class StatementText {
     this.isWrite = WRITES.includes(this.verb);
     this.isQuery = QUERIES.includes(this.verb) && !this.#find("into");
     this.hasReturning = this.isWrite && Boolean(this.#find("returning"));
+    this.unifiesTypes = all.some(token => UNIFIERS.includes(token.word) || (token.word === "values" && token.depth > 0));
     const writesInside = all.some(
       (token, at) => WRITES.includes(token.word) && (this.verb === "explain" || all[at - 1]?.text === "("),
     );
@@ -191,6 +201,26 @@ class StatementText {
   withTexts(numbers) {
     const parameter = ({ number, isTested }) => ` $${number}${isTested || numbers.includes(number) ? "::text" : ""} `;
     return this.#written(parameter, this.#tokens[0].start, this.#tokens.at(-1).end);
+  }
+
+  /** The statement with a cast for each parameter that has one of `types`. The position of an error does not depend on them. */
+  withTypes(types) {
+    const parameter = ({ number, isTested }) => {
+      const type = isTested ? "text" : types[number - 1];
+      return (type ? ` ($${number}::${type})` : ` $${number}`).padEnd(" ($65535::boolean) ".length);
+    };
+    return this.#written(parameter, this.#tokens[0].start, this.#tokens.at(-1).end);
+  }
+
+  /** The positions of the server's parameters. Those of one list after IN form a group, and each other one is alone. */
+  groups() {
+    const groups = Map.groupBy(this.#uses, use => use.list ?? use.number);
+    return Array.from(groups.values(), uses => uses.map(use => use.number - 1));
+  }
+
+  /** Whether the server's parameter at this position is the whole value of a column, in VALUES or SET. */
+  isAssigned(at) {
+    return this.isWrite && this.#uses.some(use => use.number === at + 1 && use.isAssigned);
   }
 
   /** The tokens after the first keyword. */

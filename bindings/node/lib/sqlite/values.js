@@ -17,21 +17,18 @@ function snapshot(value) {
   return ArrayBuffer.isView(value) ? bytesOf(value).slice() : value;
 }
 
-/**
- * The ways to send a value, given the type that the server has inferred for its place. SQLite compares and assigns any two values,
- * so the next way is tried if the types do not fit. Integers are first 64 bits wide, as they are in SQLite.
- */
-const ENCODINGS = [
-  (value, inferred) => (isInteger(value) && !takesText(inferred) ? cValue(String(value), "int8") : asLiteral(value, inferred)),
-  asLiteral,
-  asText,
-];
+/** Integers are first 64 bits wide, as they are in SQLite. */
+function asWide(value, inferred) {
+  return isInteger(value) && !takesText(inferred) ? cValue(String(value), "int8") : asLiteral(value, inferred);
+}
 
 /** In such a place a number is read as that type. So 1 is true, and 0.1 equals the `real` 0.1. */
 const takesText = inferred => inferred === "boolean" || FRACTIONS.includes(inferred);
 
 function asLiteral(value, inferred) {
   if (takesText(inferred)) return asText(value);
+  // As text, its backslashes would be read as escapes.
+  if (inferred === "bytea" && typeof value === "string") return cValue(Buffer.from(value));
   return cValue(ArrayBuffer.isView(value) ? bytesOf(value) : isInteger(value) ? BigInt(value) : value);
 }
 
@@ -40,8 +37,28 @@ function asText(value) {
   return cValue(textForm(typeof value === "boolean" ? Number(value) : value));
 }
 
+/** The types that a value can have, the best first. Without any, it takes the type of its place. */
+function typesOf(value, inferred) {
+  if (takesText(inferred)) return [];
+  if (isInteger(value)) return value >= -(2 ** 31) && value < 2 ** 31 ? ["int8", "int4"] : ["int8"];
+  if (ArrayBuffer.isView(value) || (inferred === "bytea" && typeof value === "string")) return ["bytea"];
+  return { number: ["float8"], boolean: ["boolean"] }[typeof value] ?? [];
+}
+
+/** Encodes a value as one of its `typesOf`, or else as text. */
+function asType(value, inferred, type) {
+  if (type === undefined || type === "text") return asText(value);
+  return type === "int8" ? asWide(value, inferred) : asLiteral(value, inferred);
+}
+
+/** "text" for each string that must keep that type. Beside a number, as in `coalesce(?, ?)`, "007" would be read as 7. */
+function fixedTypes(values, inferred) {
+  const hasNumber = values.some((value, at) => ["number", "bigint"].includes(typeof value) && inferred[at] === "text");
+  return values.map((value, at) => (hasNumber && typeof value === "string" && inferred[at] === "text" ? "text" : undefined));
+}
+
 /** What decides which encoding fits. */
-const signatureOf = values => values.map(value => (isInteger(value) ? "integer" : value?.constructor.name)).join();
+const signatureOf = values => values.map(value => `${typesOf(value)} ${value?.constructor.name}`).join();
 
 /** A value as SQLite prints it in the text of a statement. */
 function literalOf(value) {
@@ -65,4 +82,4 @@ function rowDecoder(columns, { integer, blob }) {
   return row => decoders.map((decode, at) => (row[at] === null ? null : decode(row[at])));
 }
 
-module.exports = { ENCODINGS, literalOf, rowDecoder, signatureOf, snapshot };
+module.exports = { asLiteral, asType, asWide, fixedTypes, literalOf, rowDecoder, signatureOf, snapshot, typesOf };
