@@ -755,6 +755,19 @@ pub(super) fn distinct(
     }))
 }
 
+/// Removes the `COLLATE` clause around an expression whose column has inherited it. The value stays the same.
+pub(super) fn remove_clause(e: &mut Expr) {
+    if let Expr::Call {
+        function,
+        arguments,
+        ..
+    } = e
+        && function.name == COLLATE.name
+    {
+        *e = arguments.swap_remove(0);
+    }
+}
+
 /// Makes sort keys follow the collations of their expressions.
 pub(super) fn collate_keys<'k>(
     statement: &Statement,

@@ -109,6 +109,14 @@ impl Binder<'_> {
         if is_distinct && on.is_none() {
             require_equality(columns.iter().map(|(_, column)| column.data_type))?;
         }
+        if !is_distinct && self.statement.rows.collations.are_used {
+            // The clause would hide that a key or an index has the order of `COLLATE "C"`.
+            for (id, e) in &mut expressions {
+                if keys.iter().any(|key| key.expr.as_column() == Some(*id)) {
+                    collation::remove_clause(e);
+                }
+            }
+        }
         rel = Rel::Project {
             input: Box::new(rel),
             expressions,
