@@ -27,9 +27,9 @@ use super::index::computed;
 use super::object::{user_type, view};
 use super::stop::Stop;
 use super::table::definition::free_key_name;
-use super::table::partition;
 use super::table::{array, constraint, create, like, materialized, rename, rewrite, serial, topic};
 use super::table::{embedding, exclusion, history, period, property, self_reference, typed};
+use super::table::{partition, validation};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
 /// Runs a schema statement other than `CREATE TABLE AS`. That one runs through [`rewrite::create_as`], because the session
@@ -326,6 +326,12 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
         _ => {}
     }
     refuse_chained_types(&altered.operations)?;
+    if let [Operation::ValidateConstraint(constraint)] = &altered.operations[..]
+        && !altered.is_only
+    {
+        let constraint = name::fold(constraint)?;
+        Box::pin(validation::beside_writers(ddl, &name, &constraint, stop)).await?;
+    }
     let mut notices = Vec::new();
     let sets_options = |own: &Operation| matches!(own, Operation::SetOptions(_));
     let sets_options = altered.operations.iter().any(sets_options);

@@ -35,7 +35,7 @@ use accuracy::Accuracy;
 use lock_timeouts::LockTimeouts;
 pub use restrictions::check_may_set;
 use restrictions::{
-    DEFAULTS_AS_OWNER, RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names,
+    BACKFILL_MODE, DEFAULTS_AS_OWNER, RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names,
 };
 use server::{SLOW_STATEMENTS, ServerSettings};
 
@@ -92,6 +92,7 @@ const fn setting(
 #[rustfmt::skip]
 const TABLE: &[Definition] = &[
     setting("application_name", "", true, Some(cut_as_name), "Name of the client program."),
+    setting(BACKFILL_MODE, "off", false, Some(on_or_off), "Whether UPDATE runs as the owner of its table, and without the table's triggers; only for those who may alter the table."),
     setting("bytea_output", "hex", false, Some(|v| only(v, &["hex", "escape"], &[])), "Output format of bytea."),
     setting("check_function_bodies", "on", false, Some(on_or_off), "Whether CREATE FUNCTION checks the body."),
     setting("client_encoding", "UTF8", true, Some(style::encoding), "Encoding of text on the wire."),

@@ -422,8 +422,9 @@ impl Session {
         };
         let value = settings.get(&name)?;
         // It could lock others out, give them another role, make their dumps hold past rows, or switch their
-        // foreign keys off.
+        // foreign keys or triggers off.
         if [
+            "backfill_mode",
             "session_authorization",
             "session_replication_role",
             "system_time",

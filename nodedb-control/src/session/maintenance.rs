@@ -18,6 +18,7 @@ use futures::future::LocalBoxFuture;
 use nodedb_ddl::statement::partitions;
 use nodedb_ddl::table::partition::aging::{self, Step};
 use nodedb_query::Bound;
+use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::node::Worker;
@@ -26,8 +27,10 @@ use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::transaction::StatementContext;
 use nodedb_types::limits::RETENTION_LOCK_WAIT_MS;
-use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState};
-use sqlparser::ast::{Expr, ObjectName};
+use nodedb_types::{
+    Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState, Value,
+};
+use sqlparser::ast::{self, Expr, ObjectName, TableFactor};
 
 use super::Session;
 use super::execution::{Execution, Tag};
@@ -38,7 +41,72 @@ pub fn table_changed() -> Failure {
     Failure::new(SqlState::ObjectInUse, "the table was changed concurrently")
 }
 
+/// A guard under which an `UPDATE` runs in `backfill_mode`. Dropping it restores the session, even if the call is abandoned.
+struct Backfilling<'s>(Isolated<'s>);
+
+impl Drop for Backfilling<'_> {
+    fn drop(&mut self) {
+        let info = Arc::make_mut(&mut self.0.session.info);
+        info.inputs.skipped_triggers = None;
+    }
+}
+
 impl Session {
+    /// Returns the table of an `UPDATE` that must run in `backfill_mode`. The setting has no effect in a routine, whose
+    /// caller may have set it.
+    pub(super) fn backfill_target<'p>(&self, prepared: &'p Prepared) -> Option<&'p ObjectName> {
+        let Statement::Sql(statement) = &prepared.parsed.statement else {
+            return None;
+        };
+        let ast::Statement::Update(update) = &**statement else {
+            return None;
+        };
+        let TableFactor::Table { name, .. } = &update.table.relation else {
+            return None;
+        };
+        let applies = self.settings.is_in_backfill_mode()
+            && self.info.inputs.skipped_triggers.is_none()
+            && self.definer.is_none()
+            && self.inner.deadline().is_none();
+        applies.then_some(name)
+    }
+
+    /// Runs an `UPDATE` of `target` as a table rewrite would: as the table's owner (S3), and without the triggers of the
+    /// table and its partitions. Fails with 42501 unless the current role may alter these tables.
+    pub(super) fn run_backfill<'a>(
+        &'a mut self,
+        target: &'a ObjectName,
+        prepared: &'a Rc<Prepared>,
+        parameters: &'a Arc<[Value]>,
+    ) -> LocalBoxFuture<'a, Result<Execution>> {
+        Box::pin(async move {
+            let (catalog, who) = (self.catalog(), self.who());
+            let name = catalog.relation(target)?;
+            let Some(table) = catalog.collection(&name) else {
+                let what = format!("backfill_mode for \"{name}\", which is not a table,");
+                return Err(Failure::unsupported(what));
+            };
+            let mut skipped = Vec::new();
+            for own in catalog.descendants(table).into_iter().chain([table]) {
+                if who.is_restricted || !own.access.is_owned_by(&who) {
+                    let message = format!("must be owner of table {}", own.name);
+                    return Err(Failure::new(SqlState::InsufficientPrivilege, message)
+                        .with_detail("The setting backfill_mode is on."));
+                }
+                skipped.extend(own.triggers.iter().map(|trigger| trigger.id));
+            }
+            let owner = Some(table.access.owner);
+            let path = self.settings.get("search_path")?;
+            let scope = Backfilling(Isolated::enter(self, owner, Some(&table.name), None)?);
+            let session = &mut *scope.0.session;
+            // The statement is the caller's. Along the owner's path, a third role could overload what it calls.
+            session.settings.set("search_path", &path)?;
+            session.settings_changed();
+            Arc::make_mut(&mut session.info).inputs.skipped_triggers = Some(skipped.into());
+            session.run(prepared, parameters).await
+        })
+    }
+
     /// Creates a session for a background job that the node runs on its own behalf. SQL that names a table is refused in
     /// this session. So the job must either access rows by key, or act as a specific role through `RunAs`.
     pub fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {

@@ -28,7 +28,7 @@
 //! | `database` | admission to a database, and creating and dropping one |
 //! | [`authority`] | the current role, `SET ROLE` |
 //! | [`end_user`], [`budget`] | restricted sessions; the ceilings of a role |
-//! | `maintenance` | the sessions of background jobs |
+//! | `maintenance` | the sessions of background jobs; `backfill_mode` |
 //! | `confined`, `trace` | sessions that can only read; the spans of statements |
 
 pub mod access_token;
@@ -370,6 +370,9 @@ impl Session {
         parameters: &Arc<[Value]>,
     ) -> Result<Execution> {
         self.follow_rename();
+        if let Some(target) = self.backfill_target(prepared) {
+            return self.run_backfill(target, prepared, parameters).await;
+        }
         let commits = self.commits.count();
         let answer = |session: &Session, mut execution: Execution| {
             execution.is_committed = session.commits.count() > commits;

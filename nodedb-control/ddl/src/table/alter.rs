@@ -261,6 +261,7 @@ async fn carry_out(
             columns::refuse_document(&collection, &new)?;
             let at = columns::require(&collection, &old)?;
             columns::refuse_field(ddl, &collection, &new).await?;
+            super::validation::refuse_older_snapshots(ddl, &collection);
             rename::column(ddl, &collection, at, new, stop).await
         }
         Operation::Rename(to) if name::fold(&to)? == *collection.name => Err(change::duplicate(

@@ -466,7 +466,9 @@ pub async fn alter(
             column.not_null = true;
             let (from, is_null) = (Sql::relation(table), violates_not_null(column));
             let nulls = sql!("SELECT 1 FROM {} WHERE {} LIMIT 1", from, is_null);
-            if ddl.first_row(table, &nulls).await?.is_some() {
+            if !super::validation::excludes_nulls(collection, at)
+                && ddl.first_row(table, &nulls).await?.is_some()
+            {
                 return Err(has_nulls(collection, &name));
             }
         }

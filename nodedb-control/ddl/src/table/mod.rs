@@ -37,3 +37,4 @@ pub mod timeseries;
 pub mod topic;
 pub mod typed;
 pub(super) mod unchecked;
+pub(crate) mod validation;

@@ -151,6 +151,11 @@ impl Subject<'_> {
             Operation::AlterColumn { name, change } => {
                 let at = require(collection, &name::fold(name)?)?;
                 match change {
+                    ColumnChange::SetNotNull
+                        if super::validation::excludes_nulls(collection, at) =>
+                    {
+                        Ok(Prediction::of(Effect::Untouched))
+                    }
                     ColumnChange::SetNotNull => Ok(Prediction {
                         effect: Effect::Read,
                         failing: self.nulls(&[at]).await?,

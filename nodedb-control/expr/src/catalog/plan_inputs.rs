@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nodedb_types::access::Authority;
 use nodedb_types::name::SearchPath;
 use nodedb_types::text::Style;
-use nodedb_types::{Collection, Result};
+use nodedb_types::{Collection, CollectionId, Result};
 
 use crate::name::denied;
 
@@ -45,6 +45,8 @@ pub struct PlanInputs {
     pub default_style: Option<Style>,
     /// The time of the transaction, if the statement is a schema change or is nested in one.
     pub schema_change_us: Option<i64>,
+    /// The ids of the triggers that do not fire, while an `UPDATE` runs under the setting `backfill_mode`. Otherwise `None`.
+    pub skipped_triggers: Option<Arc<[CollectionId]>>,
 }
 
 impl Default for PlanInputs {
@@ -61,6 +63,7 @@ impl Default for PlanInputs {
             is_in_definition: false,
             default_style: None,
             schema_change_us: None,
+            skipped_triggers: None,
         }
     }
 }

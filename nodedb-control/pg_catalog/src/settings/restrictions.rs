@@ -6,6 +6,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use super::server::SLOW_STATEMENTS;
 use super::{Checked, REPLICATION_ROLE, Refusal, Settings, schemas};
 
+pub(super) const BACKFILL_MODE: &str = "backfill_mode";
 pub(super) const DEFAULTS_AS_OWNER: &str = "defaults_as_owner";
 pub(super) const RESTRICTED_KINDS: &str = "restrict_nonsystem_relation_kind";
 pub(super) const TRUSTED_OWNERS: &str = "trusted_owners";
@@ -60,6 +61,12 @@ impl Settings {
     /// Whether `defaults_as_owner` is on. `ALTER TABLE` then evaluates the default of a new column as the table's owner.
     pub fn has_defaults_as_owner(&self) -> bool {
         let value = self.values.get(DEFAULTS_AS_OWNER);
+        value.is_some_and(|value| value == "on")
+    }
+
+    /// Whether `backfill_mode` is on. An `UPDATE` then runs as the owner of its table, and without the table's triggers.
+    pub fn is_in_backfill_mode(&self) -> bool {
+        let value = self.values.get(BACKFILL_MODE);
         value.is_some_and(|value| value == "on")
     }
 

@@ -151,8 +151,10 @@ pub(super) fn is_fired(
 ) -> bool {
     let is_named =
         trigger.columns.is_empty() || trigger.columns.iter().any(|at| assigned.contains(at));
-    trigger.fires_in(context.session.inputs.is_replica, event)
-        && (event != Event::Update || is_named)
+    let inputs = &context.session.inputs;
+    let skipped = inputs.skipped_triggers.as_deref().unwrap_or_default();
+    trigger.fires_in(inputs.is_replica, event)
+        && (event != Event::Update || is_named && !skipped.contains(&trigger.id))
 }
 
 /// Binds the triggers that a write can fire for `events`. `assigned` lists the columns that it updates, including
