@@ -1,6 +1,7 @@
 //! `ndb`: the server, the shell and the tools in one binary.
 
 mod allocator;
+mod backfill;
 mod backup;
 mod cluster;
 mod config;

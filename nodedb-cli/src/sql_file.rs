@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::SinkExt;
 use tokio_postgres::Client;
 
+use crate::backfill::update::MARK;
 use crate::words::Words;
 use crate::{script, split};
 
@@ -31,6 +32,9 @@ const NOT_TRANSACTIONAL: &[&str] = &[
     "DISCARD TEMP",
     "DISCARD TEMPORARY",
 ];
+
+/// The comment before `BEGIN` with which a migration's transaction waits only briefly for locks, and is tried again.
+pub const RETRY_MARK: &str = "ndb:retry";
 
 /// A comment with which another migration tool divides a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -88,8 +92,24 @@ impl Statement<'_> {
         Words::written(&self.sql[..end]).sees_any(phrases)
     }
 
+    /// Returns what follows `mark` in a comment before the statement, or `None` if none begins with it.
+    pub fn marked(&self, mark: &str) -> Option<&str> {
+        split::tokens(self.lead).find_map(|token| {
+            let rest = token.text.strip_prefix("--")?.trim().strip_prefix(mark)?;
+            (rest.is_empty() || rest.starts_with(char::is_whitespace)).then_some(rest.trim())
+        })
+    }
+
+    /// If a comment marks the statement as a backfill: the options in that comment.
+    pub fn backfill(&self) -> Option<&str> {
+        self.marked(MARK)
+    }
+
     /// Whether the statement can run in a transaction block.
     pub fn is_transactional(&self) -> bool {
+        if self.backfill().is_some() {
+            return false;
+        }
         !self.starts_with(NOT_TRANSACTIONAL) || self.starts_with(&["ALTER CONSUMER GROUP"])
     }
 
@@ -179,6 +199,16 @@ pub fn statements(mut text: &str) -> Result<(Vec<Statement<'_>>, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_whole_mark_counts() {
+        let text = "-- a\n--ndb:backfill rate=5\r\nA; -- backfill\n-- ndb:backfills\nB";
+        let (all, _) = statements(text).unwrap();
+        assert_eq!(
+            (all[0].backfill(), all[1].backfill()),
+            (Some("rate=5"), None)
+        );
+    }
 
     #[test]
     fn only_the_up_section_counts() {

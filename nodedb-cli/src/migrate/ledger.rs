@@ -2,15 +2,18 @@
 //!
 //! A row says how many statements of a file are applied. It changes in the transaction of those statements, and only if it
 //! is still as the runner has read it. So no statement is applied twice, even by a runner that has lost its lock.
+//! During a backfill the row also has its position, which changes in the same way with each range. The first backfill
+//! adds the column for it. An older `ndb` does not know the row's state then, and stops instead of repeating the statement.
 //!
 //! A write runs the table's triggers, defaults and checks with the runner's privileges. So the runner must trust the owner
 //! of the ledger (S3). The server tests that when it binds the write, because the table may have been replaced by then.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use tokio_postgres::Client;
 
+use crate::backfill::position::Position;
 use crate::dump::{ask, literal};
 use crate::guard;
 
@@ -27,11 +30,15 @@ const GROUPS: &str = "SELECT rolname FROM pg_roles WHERE current_setting('is_sup
 const OWNERS: &str = "SELECT r.rolname, r.rolsuper FROM pg_roles r JOIN ( \
     SELECT nspowner FROM pg_namespace WHERE nspname = 'ndb_migrations' UNION ALL SELECT c.relowner FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = 'ndb_migrations' AND c.relname = 'ledger') o (id) ON o.id = r.oid";
-/// Keeps new triggers from the ledger, and finds those that another role than its owner may have created. Such a role
-/// chooses the condition and the arguments, even if a superuser owns the function.
-const FOREIGN_TRIGGERS: &str = "LOCK TABLE ndb_migrations.ledger IN ROW EXCLUSIVE MODE; \
-    SELECT t.tgname FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid WHERE c.oid = 'ndb_migrations.ledger'::regclass \
+/// Keeps new triggers from the ledger, and finds those that it has. Each range of a backfill runs this, so it is simple.
+const TRIGGERS: &str = "LOCK TABLE ndb_migrations.ledger IN ROW EXCLUSIVE MODE; \
+    SELECT FROM pg_trigger WHERE tgrelid = 'ndb_migrations.ledger'::regclass";
+/// Finds the triggers that another role than the ledger's owner may have created. Such a role chooses the condition and the
+/// arguments, even if a superuser owns the function.
+const FOREIGN_TRIGGERS: &str = "SELECT t.tgname FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid WHERE c.oid = 'ndb_migrations.ledger'::regclass \
     AND NOT t.tgisinternal AND EXISTS (SELECT FROM aclexplode(c.relacl) a WHERE a.privilege_type = 'TRIGGER' AND a.grantee <> c.relowner)";
+const HAS_POSITIONS: &str = "SELECT FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
+    WHERE n.nspname = 'ndb_migrations' AND c.relname = 'ledger' AND a.attname = 'backfill'";
 /// Sets aside the settings of a migration until the transaction ends.
 const AS_RUNNER: &str = "SET LOCAL statement_timeout = 0; SET LOCAL role TO DEFAULT; SET LOCAL SESSION AUTHORIZATION DEFAULT; \
     SET LOCAL client_encoding = 'UTF8'; SET LOCAL system_time TO DEFAULT";
@@ -43,12 +50,15 @@ pub enum State {
     Partial,
     /// Some statements are applied. The next one was started outside of a transaction, and may be applied too.
     Started,
+    /// Some statements are applied. The next one is a backfill, and is applied to some rows.
+    Backfilling,
 }
 
-const STATES: [(State, &str); 3] = [
+const STATES: [(State, &str); 4] = [
     (State::Applied, "applied"),
     (State::Partial, "partial"),
     (State::Started, "started"),
+    (State::Backfilling, "backfilling"),
 ];
 
 #[derive(Clone)]
@@ -58,8 +68,10 @@ pub struct Entry {
     pub state: State,
     /// The number of applied statements.
     pub statements: usize,
-    /// The checksum of the applied statements.
+    /// The checksum of the applied statements, and of a backfill that has begun.
     pub checksum: String,
+    /// In the state [`State::Backfilling`], how far that has come.
+    pub position: Option<Position>,
 }
 
 /// Waits until no other runner works on the database. The lock ends with the session.
@@ -116,8 +128,12 @@ pub async fn read(client: &Client) -> Result<BTreeMap<String, Entry>> {
     }
     let begin = format!("BEGIN READ ONLY; {}", guard::local(guard::READING));
     ask(client, &begin).await?;
-    let query = "SELECT version, file, state, statements, checksum FROM ndb_migrations.ledger";
-    let rows = ask(client, query).await?;
+    let is_old = ask(client, HAS_POSITIONS).await?.is_empty();
+    let position = if is_old { "NULL" } else { "backfill" };
+    let query = format!(
+        "SELECT version, file, state, statements, checksum, {position} FROM ndb_migrations.ledger"
+    );
+    let rows = ask(client, &query).await?;
     ask(client, "COMMIT").await?;
     for row in rows {
         let Some((state, _)) = STATES.into_iter().find(|(_, name)| *name == row.text(2)) else {
@@ -127,7 +143,16 @@ pub async fn read(client: &Client) -> Result<BTreeMap<String, Entry>> {
                 row.text(2)
             );
         };
+        let position = (state == State::Backfilling).then(|| {
+            let json = serde_json::from_str(row.text(5)).ok();
+            json.as_ref()
+                .and_then(Position::from_json)
+                .with_context(|| {
+                    format!("{} has an invalid position in {SCHEMA}.ledger", row.text(1))
+                })
+        });
         let entry = Entry {
+            position: position.transpose()?,
             version: row.text(0).to_owned(),
             file: row.text(1).to_owned(),
             state,
@@ -139,26 +164,60 @@ pub async fn read(client: &Client) -> Result<BTreeMap<String, Entry>> {
     Ok(entries)
 }
 
-/// Writes an entry at the end of a transaction. Fails unless the ledger has `before` applied statements for its file.
-/// `trusted` is the result of [`open`].
+/// Takes the runner's own role and settings until the transaction ends.
+async fn as_runner(client: &Client, trusted: &[String]) -> Result<()> {
+    ask(client, AS_RUNNER).await?;
+    let settings = guard::local(&guard::trusting(trusted));
+    ask(client, &settings).await.map(drop)
+}
+
+/// Gives the ledger the column for the positions of backfills, if it lacks it. `trusted` is the result of [`open`].
+pub async fn add_positions(client: &Client, trusted: &[String]) -> Result<()> {
+    ask(client, "BEGIN READ WRITE").await?;
+    as_runner(client, trusted).await?;
+    if ask(client, HAS_POSITIONS).await?.is_empty() {
+        let add = "ALTER TABLE ndb_migrations.ledger ADD COLUMN backfill jsonb";
+        ask(client, add).await?;
+    }
+    ask(client, "COMMIT").await.map(drop)
+}
+
+/// Writes an entry at the end of a transaction. Fails unless the ledger has `before` applied statements for its file, and
+/// the position `from`. `trusted` is the result of [`open`].
 pub async fn write(
     client: &Client,
     trusted: &[String],
     entry: &Entry,
-    before: usize,
+    (before, from): (usize, Option<&Position>),
 ) -> Result<()> {
     let [version, file, checksum] =
         [&entry.version, &entry.file, &entry.checksum].map(|text| literal(text));
     let (state, statements) = (STATES[entry.state as usize].1, entry.statements);
+    let json = |position: &Position| literal(&position.json().to_string());
+    // Only a backfill names the column, which the ledger may lack otherwise.
+    let (column, value, assignment) = match (&entry.position, from) {
+        (None, None) => ("", String::new(), ""),
+        (to, _) => (
+            ", backfill",
+            format!(", {}", to.as_ref().map_or("NULL".to_owned(), json)),
+            ", backfill = excluded.backfill",
+        ),
+    };
+    let is_unchanged = match from {
+        Some(from) => format!("l.backfill = {}", json(from)),
+        None => "l.state <> 'backfilling'".to_owned(),
+    };
     let upsert = format!(
-        "INSERT INTO ndb_migrations.ledger AS l VALUES ({version}, {file}, '{state}', {statements}, {checksum}, now(), session_user) \
+        "INSERT INTO ndb_migrations.ledger AS l (version, file, state, statements, checksum, applied_at, applied_by{column}) \
+         VALUES ({version}, {file}, '{state}', {statements}, {checksum}, now(), session_user{value}) \
          ON CONFLICT (version) DO UPDATE SET file = excluded.file, state = excluded.state, statements = excluded.statements, \
-         checksum = excluded.checksum, applied_at = excluded.applied_at, applied_by = excluded.applied_by \
-         WHERE l.statements = {before} AND l.state <> 'applied' RETURNING 1"
+         checksum = excluded.checksum, applied_at = excluded.applied_at, applied_by = excluded.applied_by{assignment} \
+         WHERE l.statements = {before} AND l.state <> 'applied' AND {is_unchanged} RETURNING 1"
     );
-    ask(client, AS_RUNNER).await?;
-    ask(client, &guard::local(&guard::trusting(trusted))).await?;
-    if let Some(trigger) = ask(client, FOREIGN_TRIGGERS).await?.first() {
+    as_runner(client, trusted).await?;
+    if !ask(client, TRIGGERS).await?.is_empty()
+        && let Some(trigger) = ask(client, FOREIGN_TRIGGERS).await?.first()
+    {
         bail!(
             "{SCHEMA}.ledger has the trigger \"{}\", which another role may have created\n  \
              drop it, or revoke TRIGGER on the ledger from all roles but its owner",

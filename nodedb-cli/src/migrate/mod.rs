@@ -9,6 +9,7 @@ mod runner;
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -67,6 +68,9 @@ struct Up {
     /// Apply the files to a fork instead, and report the time of each statement and the rows that it rejects
     #[arg(long, conflicts_with = "record_only")]
     rehearse: bool,
+    /// Update at most this many rows per second in a backfill, whatever its file says
+    #[arg(long, value_name = "ROWS")]
+    rate: Option<NonZeroU64>,
     /// Accept a ledger that this role owns, although its code could then run with your privileges
     #[arg(long, value_name = "ROLE")]
     trust: Vec<String>,
@@ -165,6 +169,13 @@ impl File {
         };
         let (status, applied) = match entry.state {
             State::Applied => (Status::Applied, Some(&statements[..])),
+            // Without its mark, the statement would update the finished ranges again.
+            State::Backfilling => {
+                let is_marked =
+                    |all: &&[Statement<'_>]| all.last().is_some_and(|own| own.backfill().is_some());
+                let begun = statements.get(..=entry.statements);
+                (Status::Partial, begun.filter(is_marked))
+            }
             _ => (Status::Partial, statements.get(..entry.statements)),
         };
         let is_same = applied.is_some_and(|own| checksum(own) == entry.checksum);
@@ -218,10 +229,17 @@ fn create(dir: &Path, name: &str) -> Result<Exit> {
 fn status(files: &[File], entries: &BTreeMap<String, Entry>, is_check: bool) -> Result<Exit> {
     let missing = entries
         .values()
-        .map(|own| (order(&own.version), (Status::Missing, &own.file)));
+        .map(|own| (order(&own.version), (Status::Missing, own.file.clone())));
     let mut lines = BTreeMap::from_iter(missing);
     for file in files {
-        lines.insert(order(&file.version), (file.status(entries)?, &file.name));
+        let (status, mut text) = (file.status(entries)?, file.name.clone());
+        if let Some(entry) = entries.get(&file.version)
+            && let (Status::Partial, Some(position)) = (status, &entry.position)
+        {
+            let line = file.statements()?[entry.statements].line;
+            text += &format!(": the backfill on line {line} has done {position}");
+        }
+        lines.insert(order(&file.version), (status, text));
     }
     let mut exit = Exit::Good;
     for (status, name) in lines.into_values() {
@@ -299,11 +317,11 @@ async fn up(client: &tokio_postgres::Client, files: &[File], wanted: &Up) -> Res
             file,
             statements,
             is_rehearsal: wanted.rehearse,
+            rate: wanted.rate,
         };
         let began = Instant::now();
         if wanted.record_only {
-            let rest = entry.map_or(0, |own| own.statements)..statements.len();
-            runner.record(rest, State::Applied).await?;
+            runner.record_rest(entry).await?;
             writeln!(std::io::stdout(), "recorded {}", file.name)?;
         } else if let Err(error) = runner.apply(entry).await {
             eprintln!("ndb: {error:#}");

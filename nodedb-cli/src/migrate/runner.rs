@@ -3,12 +3,14 @@
 //! A file is one transaction, together with its row of the ledger. A `COMMIT` in the file, or a statement that cannot run
 //! in a transaction, divides it into *parts*. Each part is recorded when it commits, so a later run continues after it.
 //! The parts share the session. A run that continues a file first repeats its `SET` statements.
+//! A backfill is a part too, and is recorded with each of its ranges.
 
 use std::io::Write;
+use std::num::NonZeroU64;
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use sha2::{Digest, Sha256};
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
@@ -16,10 +18,13 @@ use tokio_postgres::error::SqlState;
 use super::File;
 use super::ledger::{self, Entry, State};
 use super::parts::{self, is_setting};
+use crate::backfill::position::Position;
+use crate::backfill::update::{Update, rate_of};
+use crate::backfill::{Backfill, RETRIED, STALL_MAX};
 use crate::dump::{ask, told};
 use crate::fork::rehearsal::{rejected_rows, seconds};
 use crate::split::{self, Kind};
-use crate::sql_file::Statement;
+use crate::sql_file::{RETRY_MARK, Statement};
 
 /// A file has the user's statements, so it runs with the default settings and not with those of `guard.rs`. A timeout
 /// of the role or the database is meant for applications.
@@ -38,6 +43,10 @@ const REPEATED: [SqlState; 4] = [
     SqlState::DUPLICATE_DATABASE,
     SqlState::UNDEFINED_DATABASE,
 ];
+
+/// How long a transaction with [`RETRY_MARK`] waits for a lock, and pauses before its next attempt.
+const BRIEF_WAIT: &str = "SET LOCAL lock_timeout = 400";
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// The most words of a statement that a rehearsal shows.
 const OUTLINE_WORDS_MAX: usize = 8;
@@ -78,6 +87,8 @@ pub struct Runner<'a> {
     pub statements: &'a [Statement<'a>],
     /// Whether `client` is connected to a fork, and the times of the statements are printed.
     pub is_rehearsal: bool,
+    /// Replaces the limits of rows per second that the file gives its backfills.
+    pub rate: Option<NonZeroU64>,
 }
 
 impl Runner<'_> {
@@ -113,11 +124,19 @@ impl Runner<'_> {
         self.check_blocks()?;
         let mut done = entry.map_or(0, |own| own.statements);
         let mut was_started = entry.is_some_and(|own| own.state == State::Started);
+        let mut position = entry.and_then(|own| own.position.clone());
+        for own in &self.statements[done..] {
+            self.as_backfill(own)?;
+        }
         ask(self.client, "DISCARD TEMP").await?;
         parts::check(&self.file.name, self.statements, done)?;
         self.restore_settings(done).await?;
         loop {
             let (end, outcome) = match self.statements.get(done) {
+                Some(next) if let Some((update, rate)) = self.as_backfill(next)? => {
+                    let filled = self.backfill(done, &update, rate, position.take());
+                    (done + 1, Box::pin(filled).await)
+                }
                 Some(next) if !next.is_transactional() => {
                     (done + 1, self.alone(done, was_started).await)
                 }
@@ -129,6 +148,9 @@ impl Runner<'_> {
             outcome.map_err(|error| match done {
                 _ if self.is_rehearsal => anyhow!("the rehearsal has failed: {error:#}"),
                 _ if self.client.is_closed() => anyhow!("{error:#}\n  ndb migrate status shows what was applied"),
+                _ if self.statements.get(done).is_some_and(|own| own.backfill().is_some()) => {
+                    anyhow!("{error:#}\n  the ranges before this error stay applied; the next run continues after them")
+                }
                 0 => anyhow!("{error:#}\n  nothing of {} was applied", self.file.name),
                 _ => anyhow!(
                     "{error:#}\n  {} is applied through the statement on line {}; the next run continues after it",
@@ -156,7 +178,7 @@ impl Runner<'_> {
     }
 
     fn failure(&self, statement: &Statement<'_>, error: &tokio_postgres::Error) -> anyhow::Error {
-        anyhow!("{}:{}: {}", self.file.name, statement.line, told(error))
+        anyhow!("{}: {}", self.place(statement), told(error))
     }
 
     async fn run(&self, statement: &Statement<'_>) -> Result<()> {
@@ -221,8 +243,12 @@ impl Runner<'_> {
         }
     }
 
-    async fn transaction(&self, part: Range<usize>) -> Result<()> {
-        let statements = &self.statements[part.clone()];
+    /// Begins a transaction and runs these statements in it. Returns the position and the error of one that fails.
+    async fn attempt(
+        &self,
+        statements: &[Statement<'_>],
+        waits_briefly: bool,
+    ) -> Result<Option<(usize, tokio_postgres::Error)>> {
         self.begin(statements).await?;
         for (at, statement) in statements
             .iter()
@@ -231,14 +257,85 @@ impl Runner<'_> {
         {
             let began = Instant::now();
             if let Err(error) = statement.run(self.client).await {
-                let failure = self.failure_in_transaction(&statements[..at], statement, &error);
-                return Err(failure.await);
+                return Ok(Some((at, error)));
             }
             self.report(statement, began)?;
+            if at == 0 && waits_briefly {
+                ask(self.client, BRIEF_WAIT).await?;
+            }
+        }
+        Ok(None)
+    }
+
+    async fn transaction(&self, part: Range<usize>) -> Result<()> {
+        let (statements, began) = (&self.statements[part.clone()], Instant::now());
+        let is_marked =
+            |own: &Statement<'_>| own.starts_with(BEGIN) && own.marked(RETRY_MARK).is_some();
+        let is_retried = statements.first().is_some_and(is_marked);
+        while let Some((at, error)) = self.attempt(statements, is_retried).await? {
+            let is_conflict = error.code().is_some_and(|code| RETRIED.contains(code));
+            if !is_retried || !is_conflict || began.elapsed() >= STALL_MAX {
+                let failure =
+                    self.failure_in_transaction(&statements[..at], &statements[at], &error);
+                return Err(failure.await);
+            }
+            ask(self.client, "ROLLBACK").await?;
+            // reason: the writers that have queued behind the lock request need time to pass.
+            tokio::time::sleep(PAUSE).await;
         }
         // Deferred triggers must run with the file's role and settings.
         ask(self.client, "SET CONSTRAINTS ALL IMMEDIATE").await?;
         self.commit(part, State::Partial).await
+    }
+
+    /// Where a statement is, for messages.
+    fn place(&self, statement: &Statement<'_>) -> String {
+        format!("{}:{}", self.file.name, statement.line)
+    }
+
+    /// If a statement is marked as a backfill, returns it with its limit of rows per second.
+    fn as_backfill<'s>(
+        &self,
+        statement: &Statement<'s>,
+    ) -> Result<Option<(Update<'s>, Option<NonZeroU64>)>> {
+        let parsed = statement.backfill().map(|options| {
+            anyhow::Ok((
+                Update::parse(statement.sql)?,
+                self.rate.or(rate_of(options)?),
+            ))
+        });
+        parsed.transpose().with_context(|| self.place(statement))
+    }
+
+    /// Runs the statement at `at` in ranges, from `position` on.
+    async fn backfill(
+        &self,
+        at: usize,
+        update: &Update<'_>,
+        rate: Option<NonZeroU64>,
+        position: Option<Position>,
+    ) -> Result<()> {
+        let (client, statement) = (self.client, &self.statements[at]);
+        ledger::add_positions(client, self.trusted).await?;
+        let (label, began) = (&self.place(statement), Instant::now());
+        let finished = self.entry(at + 1, State::Partial);
+        let record = async |from: Option<&Position>, to: Option<&Position>| {
+            let mut entry = finished.clone();
+            if let Some(to) = to {
+                (entry.state, entry.statements) = (State::Backfilling, at);
+                entry.position = Some(to.clone());
+            }
+            ledger::write(client, self.trusted, &entry, (at, from)).await
+        };
+        let backfill = Backfill {
+            client,
+            update,
+            rate,
+            label,
+        };
+        let outcome = backfill.run(position, record).await;
+        outcome.with_context(|| label.clone())?;
+        self.report(statement, began)
     }
 
     /// Runs a statement outside of a transaction. `was_started`: an interrupted run may have applied it.
@@ -257,27 +354,42 @@ impl Runner<'_> {
         self.record(at..at + 1, State::Partial).await
     }
 
+    /// Records that all statements after those of the file's `entry` are applied, without running them.
+    pub async fn record_rest(&self, entry: Option<&Entry>) -> Result<()> {
+        let before = entry.map_or((0, None), |own| (own.statements, own.position.as_ref()));
+        let applied = self.entry(self.statements.len(), State::Applied);
+        ask(self.client, "BEGIN READ WRITE").await?;
+        ledger::write(self.client, self.trusted, &applied, before).await?;
+        ask(self.client, "COMMIT").await.map(drop)
+    }
+
     /// Records that these statements are applied. `state` is the file's state unless they are its last ones.
-    pub async fn record(&self, part: Range<usize>, state: State) -> Result<()> {
+    async fn record(&self, part: Range<usize>, state: State) -> Result<()> {
         ask(self.client, "BEGIN READ WRITE").await?;
         self.commit(part, state).await
     }
 
     /// Like [`Runner::record`], but in the open transaction, which it commits.
     async fn commit(&self, part: Range<usize>, state: State) -> Result<()> {
-        let entry = Entry {
+        let entry = self.entry(part.end, state);
+        ledger::write(self.client, self.trusted, &entry, (part.start, None)).await?;
+        ask(self.client, "COMMIT").await.map(drop)
+    }
+
+    /// The file's entry after its first `done` statements. `state` is its state unless they are all.
+    fn entry(&self, done: usize, state: State) -> Entry {
+        Entry {
             version: self.file.version.clone(),
             file: self.file.name.clone(),
-            state: if part.end == self.statements.len() {
+            state: if done == self.statements.len() {
                 State::Applied
             } else {
                 state
             },
-            statements: part.end,
-            checksum: checksum(&self.statements[..part.end]),
-        };
-        ledger::write(self.client, self.trusted, &entry, part.start).await?;
-        ask(self.client, "COMMIT").await.map(drop)
+            statements: done,
+            checksum: checksum(&self.statements[..done]),
+            position: None,
+        }
     }
 }
 

@@ -22,7 +22,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-cli",
         "allocator ffi load render split words exit key backup guard login serve cluster config doctor dump \
-         embedded salvage shell fork demo generate manual mcp script transfer sql_file migrate schema",
+         embedded salvage shell fork demo generate manual mcp script transfer backfill sql_file migrate schema",
     ),
     (
         "nodedb-client",
