@@ -68,9 +68,11 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
             Vec::from_iter(removing()),
         ],
         Kind::Constraint if old.body.strip_suffix(" NOT VALID") == Some(body.as_str()) => {
-            vec![by(format!(
-                "ALTER TABLE {table} VALIDATE CONSTRAINT {name}"
-            ))]
+            vec![vec![Step {
+                sql: format!("ALTER TABLE {table} VALIDATE CONSTRAINT {name}"),
+                locks_late: true,
+                ..creating.clone()
+            }]]
         }
         Kind::TableOption if name == "tile_index" => {
             let (schema, from, to) = (qualifier(table), named_by(&old.body), named_by(body));
@@ -231,7 +233,7 @@ fn change_type(
 }
 
 /// Splits the clause of an identity column into `GENERATED …`, the name of its sequence, and that sequence's options.
-fn identity(item: &Item) -> Option<(&str, String, &str)> {
+pub fn identity(item: &Item) -> Option<(&str, String, &str)> {
     let mut words = Words::printed(&item.body);
     Some((
         words.through("AS IDENTITY ( SEQUENCE NAME")?,

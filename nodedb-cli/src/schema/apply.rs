@@ -4,13 +4,16 @@
 //! rolls back, lets the writers pass, and tries again.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use tokio_postgres::Client;
-use tokio_postgres::error::SqlState;
 
 use super::report::{Graded, Plan, rows, without_secrets};
+use super::step::{Phase, Step};
+use crate::backfill::update::Update;
+use crate::backfill::{Backfill, RETRIED, Refused};
 use crate::dump::{ask, told};
 use crate::fork::rehearsal::rejected_rows;
 use crate::words::Words;
@@ -20,11 +23,20 @@ const LOCK_WAIT: Duration = Duration::from_millis(400);
 const LOCK_WAIT_MIN: Duration = Duration::from_millis(50);
 /// The pause before a transaction is tried again.
 const PAUSE: Duration = Duration::from_millis(500);
-const RETRIED: [SqlState; 3] = [
-    SqlState::LOCK_NOT_AVAILABLE,
-    SqlState::T_R_DEADLOCK_DETECTED,
-    SqlState::T_R_SERIALIZATION_FAILURE,
-];
+/// A step that locks its table after its slow work has at least so many attempts, however long each takes.
+const SLOW_ATTEMPTS_MIN: u32 = 5;
+/// The classes of the errors that rows or privileges cause: data exceptions, violated constraints, access rules, limits
+/// and PL/pgSQL.
+const LASTING: [&str; 5] = ["22", "23", "42", "54", "P0"];
+
+/// How a plan runs.
+#[derive(Clone, Copy)]
+pub struct Limits {
+    /// How long a transaction is tried again while it does not get its locks.
+    pub patience: Duration,
+    /// The most rows that a backfill updates in a second.
+    pub rate: Option<NonZeroU64>,
+}
 
 /// Fails if a step is known to fail, or loses data of an object that `allowed` does not name.
 pub fn check(plan: &Plan, allowed: &[String]) -> Result<()> {
@@ -64,29 +76,65 @@ pub fn check(plan: &Plan, allowed: &[String]) -> Result<()> {
 /// An error, with the statement that has failed.
 type Refusal = (String, tokio_postgres::Error);
 
-/// Runs the transactions of a plan. Each is tried again for up to `patience` while it does not get its locks.
-pub async fn run(client: &Client, plan: &mut Plan, patience: Duration) -> Result<()> {
+/// Runs the transactions of a plan. If the rows make a backfill fail, the steps `undo` remove what it has added, because
+/// its trigger would refuse writes to these rows.
+pub async fn run(client: &Client, plan: &mut Plan, undo: &[Step], limits: Limits) -> Result<()> {
     let (mut done, total) = (0, plan.steps().count());
     for steps in &mut plan.0 {
-        match retried(client, steps, patience).await {
-            Ok(()) => done += steps.len(),
-            Err((_, error)) if error.code().is_none() => bail!(
+        let Err((sql, error)) = perform(client, steps, limits).await? else {
+            done += steps.len();
+            continue;
+        };
+        let (reason, Some(code)) = (told(&error), error.code()) else {
+            bail!(
                 "{}\n  ndb schema plan shows what is left to do",
                 told(&error)
-            ),
-            Err((sql, error)) => bail!(
-                "{}\n  {sql}\n  {done} of {total} steps were applied",
-                told(&error)
-            ),
+            );
+        };
+        let is_of_rows =
+            |own: &Graded| matches!(own.step.phase, Some(Phase::Fill | Phase::Validate));
+        if steps.iter().any(is_of_rows) && LASTING.contains(&&code.code()[..2]) {
+            let mut steps = Vec::from_iter(undo.iter().cloned().map(Graded::instant));
+            if retried(client, &mut steps, limits.patience).await.is_ok() {
+                bail!("{reason}\n  {sql}\n  the columns that the backfill had added were removed");
+            }
         }
+        bail!("{reason}\n  {sql}\n  {done} of {total} steps were applied");
     }
     Ok(())
 }
 
+/// Runs one transaction of a plan, or one backfill. That skips the rows which are filled, so it needs no position.
+async fn perform(
+    client: &Client,
+    steps: &mut [Graded],
+    limits: Limits,
+) -> Result<Result<(), Refusal>> {
+    let [Graded { step, time, .. }] = steps else {
+        return Ok(retried(client, steps, limits.patience).await);
+    };
+    if !step.is_backfill() {
+        return Ok(retried(client, steps, limits.patience).await);
+    }
+    let (update, began) = (&Update::parse(&step.sql)?, Instant::now());
+    let backfill = Backfill {
+        client,
+        update,
+        rate: limits.rate,
+        label: &update.table,
+    };
+    if let Err(error) = Box::pin(backfill.run(None, async |_, _| Ok(()))).await {
+        let Refused(error) = error.downcast()?;
+        return Ok(Err((step.sql.clone(), error)));
+    }
+    *time = Some(began.elapsed());
+    Ok(Ok(()))
+}
+
 /// Runs a plan on a fork as [`run`] does, and completes its counts of rejected rows with what happens there.
-pub async fn rehearse(client: &Client, plan: &mut Plan, patience: Duration) -> Result<()> {
+pub async fn rehearse(client: &Client, plan: &mut Plan, limits: Limits) -> Result<()> {
     for steps in &mut plan.0 {
-        let outcome = retried(client, steps, patience).await;
+        let outcome = perform(client, steps, limits).await?;
         let done = steps.iter().take_while(|own| own.time.is_some()).count();
         let (before, rest) = steps.split_at_mut(done);
         let Err((sql, error)) = outcome else {
@@ -116,13 +164,15 @@ pub async fn rehearse(client: &Client, plan: &mut Plan, patience: Duration) -> R
 }
 
 async fn retried(client: &Client, steps: &mut [Graded], patience: Duration) -> Result<(), Refusal> {
-    let began = Instant::now();
+    let (began, mut attempts) = (Instant::now(), 0);
     while let Err((sql, error)) = transaction(client, steps).await {
         let Some(code) = error.code() else {
             return Err((sql, error));
         };
         send(client, "ROLLBACK").await?;
-        if !RETRIED.contains(code) || began.elapsed() >= patience {
+        attempts += 1;
+        let is_owed = steps[0].step.locks_late && attempts < SLOW_ATTEMPTS_MIN;
+        if !RETRIED.contains(code) || began.elapsed() >= patience && !is_owed {
             return Err((sql, error));
         }
         // reason: the writers that have queued behind the lock request need time to pass.

@@ -3,7 +3,7 @@
 //! 1. [`wanted`] loads the [`files`] into a [`scratch`] database.
 //! 2. Both schemas are dumped, which gives their [items](dump::item).
 //! 3. The [`planner`] tries what [`diff`] proposes in a [`rehearsal`], until no difference is left. Then the steps are
-//!    replayed in their transactions.
+//!    replayed in their transactions. If some rewrite a table, [`online`] plans again with backfills.
 //! 4. [`report`] grades each [`step`] by its [`verdict`], with the rows that [`count`] finds in the real database.
 //! 5. [`apply`] runs the steps.
 //!
@@ -14,6 +14,7 @@ mod apply;
 mod count;
 mod diff;
 mod files;
+mod online;
 mod planner;
 mod rehearsal;
 mod replace;
@@ -24,6 +25,7 @@ mod verdict;
 mod wanted;
 
 use std::io::Write;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -35,11 +37,13 @@ use crate::fork::rehearsal::PURPOSE;
 use crate::fork::temporary::{Temporary, with_fork};
 use crate::migrate::ledger;
 use crate::{dump, login, not_connected};
+use apply::Limits;
 use count::Counter;
 use planner::Planner;
 use rehearsal::Rehearsal;
 use report::Plan;
 use scratch::Target;
+use step::Step;
 use wanted::Wanted;
 
 #[derive(Args)]
@@ -71,6 +75,9 @@ enum Action {
         /// How long to try again while other transactions hold the locks
         #[arg(long, value_name = "SECONDS", default_value_t = 60)]
         wait: u64,
+        /// Update at most this many rows per second in a backfill
+        #[arg(long, value_name = "ROWS")]
+        rate: Option<NonZeroU64>,
         /// Run the statements on a fork instead, and report their times and the rows that they reject
         #[arg(long)]
         rehearse: bool,
@@ -87,6 +94,17 @@ struct Input {
     /// Print API keys and secrets instead of hiding them
     #[arg(long)]
     show_secrets: bool,
+    /// Rewrite a table while its writers wait, instead of filling new columns beside them
+    #[arg(long)]
+    no_backfill: bool,
+}
+
+struct Planned {
+    plan: Plan,
+    /// The dump of the schema for which the plan was made.
+    present: String,
+    /// The steps that remove what the plan's backfills add.
+    undo: Vec<Step>,
 }
 
 impl Input {
@@ -105,14 +123,18 @@ pub async fn run(schema: &Schema) -> Result<Exit> {
     if let Action::Apply {
         allow_loss,
         wait,
+        rate,
         rehearse: true,
         ..
     } = &schema.action
     {
-        let patience = Duration::from_secs(*wait);
+        let limits = Limits {
+            patience: Duration::from_secs(*wait),
+            rate: *rate,
+        };
         let work = async |fork: &Temporary| {
             let target = Target::new(fork.connect(false).await?, fork.url.clone()).await?;
-            rehearse(&target, &files, input, allow_loss, patience).await
+            rehearse(&target, &files, input, allow_loss, limits).await
         };
         return Box::pin(with_fork(&schema.url, PURPOSE, work)).await;
     }
@@ -123,7 +145,11 @@ pub async fn run(schema: &Schema) -> Result<Exit> {
     if let Action::Apply { .. } = schema.action {
         ledger::lock(&target.client).await?;
     }
-    let (mut plan, present) = plan_and_clean_up(&target, &files).await?;
+    let Planned {
+        mut plan,
+        present,
+        undo,
+    } = plan_and_clean_up(&target, &files, input).await?;
     input.print(&plan)?;
     match &schema.action {
         _ if plan.0.is_empty() => Ok(Exit::Good),
@@ -133,7 +159,10 @@ pub async fn run(schema: &Schema) -> Result<Exit> {
             Exit::Good
         }),
         Action::Apply {
-            allow_loss, wait, ..
+            allow_loss,
+            wait,
+            rate,
+            ..
         } => {
             apply::check(&plan, allow_loss)?;
             if dump::definitions(&target.client, true).await?.1 != present {
@@ -141,9 +170,11 @@ pub async fn run(schema: &Schema) -> Result<Exit> {
                     "nothing was applied, because the schema has changed meanwhile\n  run ndb schema apply again"
                 );
             }
-            if let Err(error) =
-                apply::run(&target.client, &mut plan, Duration::from_secs(*wait)).await
-            {
+            let limits = Limits {
+                patience: Duration::from_secs(*wait),
+                rate: *rate,
+            };
+            if let Err(error) = apply::run(&target.client, &mut plan, &undo, limits).await {
                 eprintln!("ndb: {error:#}");
                 return Ok(Exit::StatementFailed);
             }
@@ -161,10 +192,10 @@ async fn rehearse(
     files: &[files::File],
     input: &Input,
     allow_loss: &[String],
-    patience: Duration,
+    limits: Limits,
 ) -> Result<Exit> {
-    let (mut plan, _) = plan_and_clean_up(target, files).await?;
-    let outcome = apply::rehearse(&target.client, &mut plan, patience).await;
+    let mut plan = plan_and_clean_up(target, files, input).await?.plan;
+    let outcome = apply::rehearse(&target.client, &mut plan, limits).await;
     input.print(&plan)?;
     if let Err(error) = outcome {
         eprintln!("ndb: the rehearsal has failed: {error:#}");
@@ -178,17 +209,20 @@ async fn rehearse(
 }
 
 /// Calls [`plan`], and leaves no scratch database.
-async fn plan_and_clean_up(target: &Target, files: &[files::File]) -> Result<(Plan, String)> {
+async fn plan_and_clean_up(
+    target: &Target,
+    files: &[files::File],
+    input: &Input,
+) -> Result<Planned> {
     target.clean_up().await?;
-    let planned = Box::pin(plan(target, files)).await;
+    let planned = Box::pin(plan(target, files, input)).await;
     let cleaned = target.clean_up().await;
     let planned = planned?;
     cleaned.map_err(|error| anyhow!("cannot drop a scratch database: {error}"))?;
     Ok(planned)
 }
 
-/// Returns the plan, and the dump of the schema for which it was made.
-async fn plan(target: &Target, files: &[files::File]) -> Result<(Plan, String)> {
+async fn plan(target: &Target, files: &[files::File], input: &Input) -> Result<Planned> {
     let renames = files
         .iter()
         .map(files::File::renames)
@@ -197,15 +231,36 @@ async fn plan(target: &Target, files: &[files::File]) -> Result<(Plan, String)> 
     let (present, dump) = wanted.read_other(&target.client).await?;
     // A declared rename may remove the reason for an error.
     if diff::compare(&present, &wanted.catalog).is_ok_and(|diff| diff.is_empty()) {
-        return Ok((Plan::default(), dump));
+        return Ok(Planned {
+            plan: Plan::default(),
+            present: dump,
+            undo: Vec::new(),
+        });
     }
     let mut rehearsal = Rehearsal::new(target, "rehearsal", &dump).await?;
     let renamed =
         planner::rename(&mut rehearsal, &wanted, present.clone(), renames.concat()).await?;
     let relations = rehearsal::relations(&rehearsal.client).await?;
     let counter = Counter::new(&target.client, &present, &rehearsal.original, &relations);
-    Planner::run(&mut rehearsal, &wanted, &renamed).await?;
+    let renames = rehearsal.steps.clone();
+    Planner::run(&mut rehearsal, &wanted, &renamed, &[]).await?;
     let mut transactions = report::transactions(rehearsal.steps);
     rehearsal::replay(target, &dump, &mut transactions).await?;
-    Ok((Plan::new(transactions, counter).await?, dump))
+    let mut undo = Vec::new();
+    if !input.no_backfill {
+        let start = online::Start {
+            target,
+            dump: &dump,
+            wanted: &wanted,
+            present: &present,
+            renames: &renames,
+            renamed: &renamed,
+        };
+        (transactions, undo) = Box::pin(start.plan(transactions)).await?;
+    }
+    Ok(Planned {
+        plan: Plan::new(transactions, counter).await?,
+        present: dump,
+        undo,
+    })
 }

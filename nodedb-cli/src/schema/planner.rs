@@ -15,6 +15,7 @@ use anyhow::{Result, bail};
 use super::alter;
 use super::diff::{self, Change, Diff};
 use super::rehearsal::{NO_PLAN, Rehearsal};
+use super::replace::referenced;
 use super::step::{Stage, Step};
 use super::verdict::Verdict;
 use super::wanted::Wanted;
@@ -36,6 +37,8 @@ pub struct Planner<'a> {
     wanted: &'a Wanted,
     /// The schema before the plan, but after the declared renames.
     original: &'a Catalog,
+    /// The tables in which filled columns have replaced others.
+    switched: Vec<&'a str>,
     repeats: HashMap<String, usize>,
     /// Why changes have failed in this round.
     refusals: Vec<String>,
@@ -141,20 +144,31 @@ fn reads_history(schema: &Catalog, table: &str) -> bool {
 }
 
 impl<'a> Planner<'a> {
-    /// Runs steps in the rehearsal until its schema, which is `original` now, is the wanted one.
+    /// Runs steps in the rehearsal until its schema is the wanted one. The `switches` come first. They finish the changes
+    /// by which that schema differs from `original` now.
     pub async fn run(
         rehearsal: &'a mut Rehearsal,
         wanted: &'a Wanted,
         original: &'a Catalog,
+        switches: &[Change<'a>],
     ) -> Result<()> {
         let mut planner = Planner {
             rehearsal,
             wanted,
             original,
+            switched: switches.iter().map(|own| own.item.table()).collect(),
             repeats: HashMap::new(),
             refusals: Vec::new(),
         };
         let mut current = original.clone();
+        for change in switches {
+            if !planner.attempt(change, Some(original)).await? {
+                bail!("{NO_PLAN}\n  {}", planner.refusals.concat());
+            }
+        }
+        if !switches.is_empty() {
+            current = wanted.read_other(&planner.rehearsal.client).await?.0;
+        }
         loop {
             let diff = diff::compare(&current, &wanted.catalog)?;
             if diff.is_empty() {
@@ -201,6 +215,12 @@ impl<'a> Planner<'a> {
                 self.original,
                 &self.wanted.catalog,
             ));
+            if self.is_key_of_switched(change.item) {
+                // The next comparison finds that it must be validated.
+                let sql = format!("{} NOT VALID", change.item.sql);
+                let step = Step::on(change.item, sql, change.ways[0][0].verdict.clone());
+                change.ways.insert(0, vec![step]);
+            }
         }
         let (late, main) = self.split_late(diff.builds);
         self.build(&main, current).await?;
@@ -220,6 +240,14 @@ impl<'a> Planner<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Whether an item is a valid foreign key from or to a table in which columns have been replaced.
+    fn is_key_of_switched(&self, item: &Item) -> bool {
+        let is_switched = |table: &str| self.switched.contains(&table);
+        item.kind == Kind::Constraint
+            && !item.body.ends_with(" NOT VALID")
+            && referenced(item).is_some_and(|to| is_switched(&to) || is_switched(item.table()))
     }
 
     /// Creates and alters items, until the comparison is out of date.
@@ -279,6 +307,7 @@ impl<'a> Planner<'a> {
             let is_late = match item.kind {
                 Kind::Stream => true,
                 Kind::Refresh => is_new,
+                Kind::Constraint if change.ways[0].iter().any(|own| own.locks_late) => has_rows,
                 // It cannot follow an index build in one transaction.
                 Kind::Versioning => has_rows && !reads_history(wanted, table),
                 Kind::Index => {

@@ -174,7 +174,9 @@ impl Rehearsal {
             None => step.blocks_writers,
         };
         step.is_slow = step.is_refresh || has_rows && (step.is_slow || has_job);
-        if !has_rows || !has_job && matches!(step.rejected, Some(Rows::Unconvertible { .. })) {
+        step.has_job = has_rows && has_job;
+        let converts = has_job || step.phase.is_some();
+        if !has_rows || !converts && matches!(step.rejected, Some(Rows::Unconvertible { .. })) {
             step.rejected = None;
         }
         step.verdict

@@ -6,9 +6,11 @@ use anyhow::Result;
 use serde_json::{Value as Json, json};
 
 use super::count::Counter;
-use super::step::{Stage, Step};
+use super::step::{Phase, Stage, Step};
+use crate::backfill::update::MARK;
 use crate::fork::rehearsal::seconds;
 use crate::split::{self, Kind};
+use crate::sql_file::RETRY_MARK;
 
 /// The settings with which a saved plan lends its privileges to no code of another role (S3).
 const PREAMBLE: &str =
@@ -86,7 +88,10 @@ impl Plan {
     /// Grades the steps of a rehearsal, and counts their rows.
     pub async fn new(transactions: Vec<Vec<Step>>, mut counter: Counter<'_>) -> Result<Plan> {
         let mut plan = Plan::default();
-        for steps in transactions {
+        for mut steps in transactions {
+            if let [step] = &mut steps[..] {
+                step.blocks_writers &= !step.locks_late;
+            }
             // A lock lasts until the transaction ends.
             let last_slow = steps.iter().rposition(|step| step.is_slow);
             let (mut graded, mut is_locked) = (Vec::new(), false);
@@ -147,16 +152,20 @@ impl Plan {
             return "-- no changes\n".to_owned();
         }
         let mut text = PREAMBLE.to_owned();
+        // A backfill would be in vain if writers queued behind a step that waits for its lock.
+        let has_backfill = self.steps().any(|own| own.step.is_backfill());
+        let retry = has_backfill.then(|| format!("-- {RETRY_MARK}\n"));
+        let retry = retry.unwrap_or_default();
         for steps in &self.0 {
-            let lines = Vec::from_iter(
-                steps
-                    .iter()
-                    .map(|own| format!("-- {}\n{};\n", own.remark(), own.sql(shows_secrets))),
-            );
+            let lines = Vec::from_iter(steps.iter().map(|own| {
+                let mark = own.step.is_backfill().then(|| format!("-- {MARK}\n"));
+                let (remark, mark) = (own.remark(), mark.unwrap_or_default());
+                format!("-- {remark}\n{mark}{};\n", own.sql(shows_secrets))
+            }));
             text += &if steps[0].step.is_alone {
                 lines.concat()
             } else {
-                format!("BEGIN;\n{}COMMIT;\n", lines.concat())
+                format!("{retry}BEGIN;\n{}COMMIT;\n", lines.concat())
             };
         }
         text
@@ -173,6 +182,8 @@ impl Plan {
                 "transaction": number,
                 "sql": own.sql(shows_secrets),
                 "grade": own.grade.name(),
+                "phase": own.step.phase.map(Phase::name),
+                "obstacle": own.step.obstacle,
                 "rejected_rows": own.rejected,
                 "lost_rows": own.lost,
                 "seconds": own.time.map(|time| time.as_secs_f64()),
@@ -184,6 +195,17 @@ impl Plan {
 }
 
 impl Graded {
+    /// A step that changes only the catalog.
+    pub fn instant(step: Step) -> Graded {
+        Graded {
+            step,
+            grade: Grade::Instant,
+            rejected: Some(0),
+            lost: Some(0),
+            time: None,
+        }
+    }
+
     pub fn sql(&self, shows_secrets: bool) -> String {
         if shows_secrets {
             self.step.sql.clone()
@@ -213,6 +235,12 @@ impl Graded {
             Some(0) if self.step.rejected.is_none() => {}
             Some(count) => text += &format!("; rejects {}", rows(count)),
             None => text += "; may reject rows",
+        }
+        if let Some(phase) = self.step.phase {
+            text += &format!("; phase: {}", phase.name());
+        }
+        if let Some(obstacle) = &self.step.obstacle {
+            text += &format!("; no backfill, because {obstacle}");
         }
         if let Some(time) = self.time {
             text += &format!("; took {}", seconds(time));

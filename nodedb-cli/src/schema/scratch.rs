@@ -49,11 +49,17 @@ impl Target {
         })
     }
 
-    /// Creates an empty database and connects to it. `purpose` is `wanted`, `rehearsal` or `replay`.
+    /// Creates an empty database and connects to it. `purpose` is `wanted`, `rehearsal` or `replay`. An earlier
+    /// database with that purpose is dropped.
     pub async fn scratch(&self, purpose: &str) -> Result<Client> {
         let rows = ask(&self.client, SESSION).await?;
         let session = rows.first().context("the database was dropped")?;
         let name = format!("ndb_scratch_{}_{purpose}", session.text(0));
+        ask(
+            &self.client,
+            &format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)"),
+        )
+        .await?;
         let create = format!("CREATE DATABASE {name} TEMPLATE template0 ALLOW_CONNECTIONS false");
         ask(&self.client, &create)
             .await

@@ -13,6 +13,22 @@ pub enum Stage {
     After,
 }
 
+/// The part that a step has in a change that [`super::online`] makes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    Add,
+    KeepInStep,
+    Fill,
+    Validate,
+    Switch,
+}
+
+impl Phase {
+    pub fn name(self) -> &'static str {
+        ["add", "keep in step", "fill", "validate", "switch"][self as usize]
+    }
+}
+
 /// Some rows of a step's table.
 #[derive(Clone)]
 pub enum Rows {
@@ -164,6 +180,13 @@ pub struct Step {
     pub assignment: Option<(String, String)>,
     /// Whether it takes the exclusive lock of a table that exists before the plan. The rehearsal fills this in.
     pub blocks_writers: bool,
+    /// Whether it rewrites its table or builds an index. The rehearsal fills this in.
+    pub has_job: bool,
+    /// Whether it locks a large table only after its slow work, if it is alone in its transaction.
+    pub locks_late: bool,
+    pub phase: Option<Phase>,
+    /// If it rewrites its table under a lock: why no backfill can replace it.
+    pub obstacle: Option<String>,
 }
 
 /// The type of a column, without its collation.
@@ -187,6 +210,10 @@ impl Step {
             verdict,
             assignment: None,
             blocks_writers: false,
+            has_job: false,
+            locks_late: false,
+            phase: None,
+            obstacle: None,
         }
     }
 
@@ -204,6 +231,11 @@ impl Step {
             is_slow: true,
             ..self
         }
+    }
+
+    /// Whether it is an `UPDATE` that runs in ranges of keys.
+    pub fn is_backfill(&self) -> bool {
+        self.phase == Some(Phase::Fill) && self.is_slow
     }
 
     pub fn rejecting(self, rows: Rows) -> Step {

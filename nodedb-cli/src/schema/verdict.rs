@@ -5,6 +5,7 @@
 
 use nodedb_types::schema::EXPIRES_AT;
 
+use super::online::is_unfinished;
 use super::replace::referenced;
 use super::step::{Rows, type_of};
 use crate::dump::item::{Catalog, Item, Kind};
@@ -73,6 +74,8 @@ impl Verdict {
     pub const NUMBERING: Verdict = HARMLESS;
     /// For a step that adds a label to an enum, or an attribute to a composite type.
     pub const NEW_MEMBER: Verdict = HARMLESS;
+    /// For a step of a backfill that changes only what the plan has added, or drops a column of which that has a copy.
+    pub const BACKFILL: Verdict = HARMLESS;
 
     pub fn losing(what: &str, name: &str, rows: Option<Rows>) -> Verdict {
         Verdict(Some(Loss {
@@ -85,6 +88,11 @@ impl Verdict {
 
     fn unless(self, unless: Unless) -> Verdict {
         Verdict(self.0.map(|loss| Loss { unless, ..loss }))
+    }
+
+    /// Keeps the verdict as it is, whatever a further rehearsal shows.
+    pub fn settled(self) -> Verdict {
+        self.unless(Unless::Nothing)
     }
 
     fn of_option(option: &Item) -> Verdict {
@@ -215,6 +223,7 @@ impl Verdict {
             return Verdict::losing("the protection", parent, None);
         }
         match item.kind {
+            Column | Sequence if is_unfinished(item, current) => HARMLESS,
             Table | Topic | MaterializedView | Refresh => {
                 Verdict::losing("the rows", name, Some(Rows::all()))
             }
@@ -280,7 +289,7 @@ impl Verdict {
 }
 
 /// A type without its length or precision.
-fn plain(of: &str) -> String {
+pub fn plain(of: &str) -> String {
     let mut words = Words::printed(of);
     let start = words.until(&["("]);
     words.group();

@@ -88,6 +88,18 @@ impl Wanted {
         })
     }
 
+    /// Returns the schema as it would be after these statements, which rename some of its parts.
+    pub async fn renamed(&self, statements: &str) -> Result<Catalog> {
+        ask(&self.client, "BEGIN").await?;
+        let read = async {
+            ask(&self.client, statements).await?;
+            dump::definitions(&self.client, true).await
+        };
+        let read = read.await;
+        ask(&self.client, "ROLLBACK").await?;
+        Ok(read?.0)
+    }
+
     /// Reads the schema of another database, and also returns its dump. An item that is only written differently gets the
     /// body of the wanted one.
     pub async fn read_other(&self, client: &Client) -> Result<(Catalog, String)> {
