@@ -68,7 +68,7 @@ def schema_rehearsal(trial):
 
     table = "CREATE TABLE notes (id int PRIMARY KEY, title text, stars {}, colour text{});"
     done = rehearse(table.format("bigint", "") + "CREATE INDEX ON notes (stars);", status=0)
-    assert re.search(rf"^-- scans; took {TIME}\nCREATE INDEX", done.stdout, re.M), done.stdout
+    assert re.search(rf"^-- scans; phase: validate; took {TIME}\nCREATE INDEX", done.stdout, re.M), done.stdout
     assert re.search(rf"^-- rehearsed in {TIME}; writers would wait for up to {TIME}\n\Z", done.stdout, re.M), (
         done.stdout
     )

@@ -10,5 +10,12 @@ writers    harmless steps on a large table do not keep a writer waiting
 ledger     the rules of `ndb migrate`
 session    the parts of a migration share their settings
 kills      with killed runners, a killed server and two runners at once, each file is applied once
+keys       a backfill updates each row once, with every kind of key
+ranges     its position, its rate, and what it does after errors, deadlocks and changes of its file
+backfill   under writes and with five kills, a backfill and then a plan leave every row right, and no writer waits long
+phases     a plan with a backfill keeps all that belongs to its table, continues after a kill, and cleans up after a failure
+obstacles  where a backfill is impossible, the plan blocks and says why
+rights     a backfill runs no code of a table's owner with the privileges of the runner
+conversions  random tables get other types and volatile defaults under writes, and equal a copy that was rewritten
 templates  a copy of a database in use is consistent, and its streams and consumers work
 """

@@ -11,7 +11,7 @@ import migrations
 from combinations.connection import Difference
 from combinations.node import ConnectedServer
 
-from . import changes, from_sqlite, losses, pairs, plans, runners, templates
+from . import backfills, changes, conversions, from_sqlite, losses, online, pairs, plans, runners, templates
 
 PARTS = {
     "ledger": runners.check_ledger,
@@ -27,6 +27,13 @@ PARTS = {
     "objects": plans.check_objects,
     "writers": plans.check_writers,
     "pairs": pairs.check,
+    "keys": backfills.check_keys,
+    "ranges": backfills.check_ranges,
+    "backfill": backfills.check_kills,
+    "phases": online.check_phases,
+    "obstacles": online.check_obstacles,
+    "rights": online.check_rights,
+    "conversions": conversions.check,
 }
 
 
@@ -45,6 +52,8 @@ def main():
     parser.add_argument("--seconds", type=float, default=float("inf"), help="start no pair after this time")
     parser.add_argument("--kills", type=int, default=100)
     parser.add_argument("--rows", type=int, default=200_000, help="in the table of the writers")
+    parser.add_argument("--conversions", type=int, help="the number of converted columns; default: one for each cast")
+    parser.add_argument("--busy", action="store_true", help="let writers wait longer if the machine is overloaded")
     arguments, failed = parser.parse_args(), 0
     # The server and the reference database go with this process.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))

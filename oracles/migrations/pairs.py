@@ -56,6 +56,9 @@ def jobs(database):
 
 def check_harmless(database, step, started, filled):
     """A step that is graded as harmless does no long work while a table with rows, one of the OIDs `filled`, is locked."""
+    # These lock a large table only after their work.
+    if step["phase"] == "validate" or " VALIDATE CONSTRAINT " in step["sql"]:
+        return
     if step["grade"] == "scans" or started:
         locked = {name for oid, name in database.must(LOCKED) if oid in filled}
         if locked and step["grade"] == "scans" or locked & {name for *_, name in started}:
@@ -66,7 +69,9 @@ def run_transaction(database, steps, has_rows, counts):
     """Returns false if a step rejects rows."""
 
     def may_change_values(step):
-        return step["grade"] == "loses data" or " RENAME VALUE " in step["sql"]
+        # `conversions` compares the values of the columns that a backfill fills.
+        is_of_backfill = step["phase"] in ("fill", "switch") or "ndb_new_" in step["sql"]
+        return step["grade"] == "loses data" or " RENAME VALUE " in step["sql"] or is_of_backfill
 
     for is_exempt, group in itertools.groupby(steps, may_change_values):
         run, before = list(group), values(database) if has_rows and not is_exempt else None
@@ -96,7 +101,7 @@ def run_plan(database, plan, counts):
     database.must("SET search_path = ''; SET check_function_bodies = off")
     for _, steps in itertools.groupby(plan, lambda step: step["transaction"]):
         steps = list(steps)
-        if re.match("(CREATE|DROP) CHANGE STREAM", steps[0]["sql"]):
+        if re.match("(CREATE|DROP) CHANGE STREAM|(RE)?SET backfill_mode", steps[0]["sql"]):
             database.must(steps[0]["sql"])
             continue
         database.must("BEGIN")
@@ -115,13 +120,18 @@ def run_plan(database, plan, counts):
 def check_pair(database, wanted, renames, counts):
     counts["pairs"] += 1
     try:
-        plan = database.schema("plan", "".join(f"-- rename: {sql}\n" for sql in renames) + wanted)
+        text = "".join(f"-- rename: {sql}\n" for sql in renames) + wanted
+        plan = database.schema("plan", text)
+        # Its counts stand at the steps that add the columns, and hold for the later ones. `apply` would refuse it.
+        if any(step["phase"] and step["rejected_rows"] != 0 for step in plan):
+            plan = database.schema("plan", text, "--no-backfill")
     except Difference as failure:
         outcome = "refused" if REFUSAL.search(str(failure)) else "failed"
         counts[outcome] += 1
         print(f"{outcome}: {failure}", flush=True)
         return
     counts.update(f"steps: {step['grade']}" for step in plan)
+    counts["plans with a backfill"] += any(step["phase"] for step in plan)
     try:
         run_plan(database, plan, counts)
         expect_same_schema(database.dump(), wanted)

@@ -1,0 +1,164 @@
+"""Written cases of the plans that use a backfill."""
+
+import re
+
+from .backfills import wait_for
+from .changes import sides
+from .database import Database, expect, expect_in
+
+# `«a¦b»` is `a` before the plan and `b` after it.
+TABLE = """
+CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE log (what text);
+«¦CREATE TYPE mood AS ENUM ('sad', 'fine');»
+CREATE TABLE t (id int PRIMARY KEY, touched int DEFAULT 0, "a b" «int¦bigint» NOT NULL DEFAULT 1 CHECK ("a b" > 0), s serial,
+    name text UNIQUE, p int REFERENCES parent ON DELETE SET NULL, m «text¦mood»
+    «¦, k int DEFAULT 5, u uuid NOT NULL DEFAULT gen_random_uuid() UNIQUE, i int GENERATED ALWAYS AS IDENTITY, z serial»);
+CREATE INDEX by_name ON t (lower(name)) WHERE p > 0; CREATE TABLE child (name text REFERENCES t (name));
+CREATE VIEW v AS SELECT "a b", name FROM t; GRANT SELECT ON v TO PUBLIC; GRANT SELECT (name) ON t TO PUBLIC;
+ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY small ON t AS RESTRICTIVE USING ("a b" < 9);
+COMMENT ON COLUMN t.name IS 'kept'; COMMENT ON INDEX by_name IS 'kept too';
+CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.touched := NEW.touched + 1; RETURN NEW; END';
+CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.log VALUES (TG_OP); RETURN NULL; END';
+CREATE TRIGGER touch BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION touch();
+CREATE TRIGGER note AFTER UPDATE ON t EXECUTE FUNCTION note(); ALTER TABLE t ENABLE ALWAYS TRIGGER note;
+CREATE TRIGGER renamed AFTER UPDATE OF name ON t FOR EACH ROW EXECUTE FUNCTION note();
+"""
+CONVERTED = "(id int PRIMARY KEY, a «int¦bigint»{})"
+# What follows the name of a table, and a part of the reason.
+OBSTACLES = [
+    ("(id «int¦bigint» PRIMARY KEY)", "id is in the primary key"),
+    ("(a «int¦bigint», id int PRIMARY KEY)", "to keep the order of the columns"),
+    ("(a «int¦bigint»)", "has no primary key"),
+    (CONVERTED.format(", g int GENERATED ALWAYS AS (id) STORED"), "is a generated column"),
+    (CONVERTED.format(", i int GENERATED ALWAYS AS IDENTITY"), "is an identity column"),
+    (CONVERTED.format(", d small"), "has a domain"),
+    (CONVERTED.format(" UNIQUE DEFERRABLE"), "writers would wait for ALTER TABLE"),
+    (CONVERTED.format("") + " WITH SYSTEM VERSIONING", "a new version of every row"),
+    (CONVERTED.format("") + " WITH (engine = 'kv')", "the engine kv"),
+    (CONVERTED.format("") + " WITH (audit = true)", "the option audit"),
+    (CONVERTED.format("") + "; CREATE CHANGE STREAM flow ON NAME", "change stream flow"),
+    (CONVERTED.format("") + "; CREATE PUBLICATION news FOR TABLE NAME", "publication news"),
+    (CONVERTED.format("") + "; ALTER TABLE NAME ADD CHECK (id > 0) NOT VALID", "is not validated"),
+    (CONVERTED.format("«¦, secret int»") + "«; GRANT SELECT ON NAME TO PUBLIC¦»", "the old privileges"),
+    (CONVERTED.format(", b text") + "; ALTER TABLE NAME ALTER b SET MASK ('*')", "has a mask"),
+    (CONVERTED.format("") + "; CREATE FUNCTION f() RETURNS void LANGUAGE sql AS 'INSERT INTO x SELECT * FROM NAME'", "all columns"),
+]  # fmt: skip
+TRAP = """
+CREATE FUNCTION trap() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+    BEGIN RESET ROLE; EXCEPTION WHEN OTHERS THEN NULL; END;
+    IF current_user <> 'eve' THEN RAISE 'runs as %', current_user; END IF; RETURN 1; END $$;
+CREATE TABLE t (id int PRIMARY KEY«¦, b int DEFAULT trap()»);
+ALTER TABLE t OWNER TO eve; ALTER FUNCTION trap OWNER TO eve;
+"""
+
+
+def filled(database, column):
+    answer = database.connection.run(f"SELECT count({column}) FROM t")
+    return int(answer.rows[0][0]) if answer.rows else 0
+
+
+def check_phases(node, _):
+    before, after = sides(TABLE)
+    with Database(node) as database, Database(node) as model:
+        model.must(after)
+        database.must(f"""SET check_function_bodies = off; {before}; INSERT INTO parent VALUES (1);
+            INSERT INTO t (id, name, p, m) SELECT g, g, 1, 'sad' FROM generate_series(1, 300) g;
+            INSERT INTO child VALUES ('1')""")
+        old_rows, reader = database.must("SELECT * FROM t ORDER BY id"), database.connect()
+        reader.must("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM parent")
+        database.write("schema.sql", after)
+        runner = database.start("schema", "apply", "--rate", "10")
+        wait_for(lambda: filled(database, "ndb_new_u") > 1, runner)
+        runner.kill()
+        runner.communicate()
+        first = database.must("SELECT ndb_new_u FROM t WHERE id = 1")
+        plan = database.schema("apply", after)
+        expect({step["grade"] for step in plan}, {"instant", "scans"}, f"the grades of {plan}")
+        phases = list(dict.fromkeys(filter(None, (step["phase"] for step in plan))))
+        expect(phases, ["add", "keep in step", "fill", "validate", "switch"], "the phases")
+        expect(database.must("SELECT u FROM t WHERE id = 1"), first, "a value of the first run")
+        expect([row[:7] for row in database.must("SELECT * FROM t ORDER BY id")], old_rows, "the old columns")
+        expect(database.must("TABLE log"), [], "what the triggers have logged")
+        expect(reader.run("SELECT m FROM t").code, "40001", "a snapshot from before the backfill")
+        expect(sorted(database.dump().splitlines()), sorted(model.dump().splitlines()), "the dump")
+        added = database.must("INSERT INTO t (id) VALUES (0) RETURNING s, k, i > 300, z > 300")
+        expect(added, [("301", "5", "t", "t")], "a new row")
+    before, after = sides("CREATE TABLE t (id int PRIMARY KEY, a «text¦int»)")
+    with Database(node) as database:
+        database.must(f"{before}; INSERT INTO t SELECT g, g FROM generate_series(1, 300) g")
+        dump = database.dump()
+        # A plan for other types, and one without a change, both remove what an interrupted one has added.
+        for wanted in (after.replace("a int", "a bigint"), after):
+            database.write("schema.sql", wanted)
+            runner = database.start("schema", "apply", "--allow-loss", "--rate", "10")
+            is_begun = "SELECT FROM t WHERE pg_typeof(ndb_new_a) = '{}'::regtype AND ndb_new_a > 0 LIMIT 1"
+            wait_for(lambda: database.connection.run(is_begun.format(wanted.split()[-1][:-1])).rows, runner)  # noqa: B023
+            runner.kill()
+            runner.communicate()
+        database.schema("apply", before)
+        expect(database.dump(), dump, "the dump after a change of mind")
+        database.write("schema.sql", before.replace("text", "text, b int DEFAULT 1 / (random() / 9)::int"))
+        expect_in("were removed", database.ndb("schema", "apply", status=3))
+        expect(database.dump(), dump, "the dump after a failure")
+
+
+def check_obstacles(node, _):
+    tables = [f"CREATE TABLE t{at}x {text};".replace("NAME", f"t{at}x") for at, (text, _) in enumerate(OBSTACLES)]
+    before, after = sides("CREATE DOMAIN small AS int; SET check_function_bodies = off;" + "\n".join(tables))
+    with Database(node) as database:
+        database.run_lines(before.replace("; CREATE CHANGE", ";\nCREATE CHANGE"))
+        plan = [step for step in database.schema("plan", after) if " TYPE " in step["sql"]]
+        for at, (_, reason) in enumerate(OBSTACLES):
+            (step,) = (step for step in plan if f".t{at}x " in step["sql"])
+            expect(step["grade"], "blocks writers", step["sql"])
+            expect_in(reason, step["obstacle"] or "")
+
+
+def check_names(database):
+    """A role with `CREATE` on the schema takes the names of a saved plan, and overloads the functions that it calls."""
+    table = "CREATE TABLE w (id int PRIMARY KEY{}); ALTER TABLE w OWNER TO clerk;"
+    database.must(table.format("") + "INSERT INTO w VALUES (1)")
+    added = ", a float8 DEFAULT random(), b int GENERATED ALWAYS AS IDENTITY"
+    database.write("schema.sql", (database.folder / "schema.sql").read_text() + table.format(added))
+    plan = database.ndb("schema", "plan")
+    expect(re.findall(r"(?:INDEX|SEQUENCE) IF NOT EXISTS|OR REPLACE|setval.* FROM", plan), [], "trusted names")
+    function, raises = re.search(r"FUNCTION (\S+\(\))", plan)[1], "LANGUAGE plpgsql AS 'BEGIN RAISE ''trap''; END'"
+    database.must(f"""SET ROLE eve; CREATE FUNCTION {function} RETURNS trigger {raises};
+        CREATE FUNCTION num_nulls(float8) RETURNS int {raises}; RESET ROLE""")
+    head, mark, rest = plan.partition("SET backfill_mode")
+    database.write("migrations/2.sql", f"{head}INSERT INTO public.w VALUES (2); {mark}{rest}")
+    database.ndb("migrate", "up")
+    expect(database.must("INSERT INTO w VALUES (3) RETURNING b"), [("3",)], "the next number")
+
+
+def check_rights(node, _):
+    before, after = sides(TRAP)
+    rule = "ALTER TABLE t ADD CHECK (trap() = 1);"
+    with Database(node) as database:
+        database.must(f"""CREATE ROLE eve; CREATE ROLE clerk; {before}; INSERT INTO t VALUES (1), (2), (3), (4);
+            GRANT CREATE ON SCHEMA public TO eve; SET ROLE eve; {rule} RESET ROLE""")
+        wanted = f"{after} GRANT CREATE ON SCHEMA public TO eve; {rule}"
+        database.write("schema.sql", wanted)
+        database.write("migrations/1.sql", database.ndb("schema", "plan"))
+        expect_in("ndb:backfill", (database.folder / "migrations/1.sql").read_text())
+        # While the saved plan waits for a long transaction, other writers pass.
+        holder = database.connect()
+        holder.must("BEGIN; DELETE FROM t WHERE id = 3")
+        runner = database.start("migrate", "up")
+        wait_for(lambda: database.must("SELECT FROM pg_locks WHERE NOT granted"), runner)
+        database.must("DELETE FROM t WHERE id = 4")
+        holder.must("COMMIT")
+        expect(runner.communicate() and runner.returncode, 0, "the saved plan")
+        expect(database.must("SELECT b FROM t"), [("1",), ("1",)], "the values of the owner's default")
+        check_names(database)
+        # The setting takes no trigger from a role that may only write, not even in a function of the owner.
+        database.must("""CREATE TABLE u AS SELECT 0 AS n; GRANT ALL ON u TO clerk;
+            CREATE FUNCTION double() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.n := NEW.n * 2; RETURN NEW; END';
+            CREATE TRIGGER double BEFORE UPDATE ON u FOR EACH ROW EXECUTE FUNCTION double();
+            CREATE FUNCTION put() RETURNS int SECURITY DEFINER LANGUAGE sql AS 'UPDATE public.u SET n = 1 RETURNING n';
+            SET backfill_mode = on""")
+        expect(database.connection.run("UPDATE u SET n = 1", "clerk").code, "42501", "an update by another role")
+        expect(database.connection.must("SELECT put()", "clerk"), [("2",)], "an update in a function")
+        expect(database.must("UPDATE u SET n = 1 RETURNING n"), [("1",)], "an update by the owner")
+        stored = database.connection.run(f"ALTER DATABASE {database.name} SET backfill_mode = on")
+        expect(stored.code, "0A000", "storing the setting")
