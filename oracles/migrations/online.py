@@ -125,6 +125,12 @@ def check_names(database):
     function, raises = re.search(r"FUNCTION (\S+\(\))", plan)[1], "LANGUAGE plpgsql AS 'BEGIN RAISE ''trap''; END'"
     database.must(f"""SET ROLE eve; CREATE FUNCTION {function} RETURNS trigger {raises};
         CREATE FUNCTION num_nulls(float8) RETURNS int {raises}; RESET ROLE""")
+    # The function follows the owner that the table has when the plan runs.
+    is_owned = f"SELECT 1 / count(*) FROM pg_proc WHERE oid = '{function}'::regprocedure AND proowner = 'eve'::regrole;"
+    plan = plan.replace("OWNER TO clerk", "OWNER TO eve").replace(
+        "SET backfill_mode", f"{is_owned} SET backfill_mode", 1
+    )
+    database.must("ALTER TABLE w OWNER TO eve")
     head, mark, rest = plan.partition("SET backfill_mode")
     database.write("migrations/2.sql", f"{head}INSERT INTO public.w VALUES (2); {mark}{rest}")
     database.ndb("migrate", "up")

@@ -82,6 +82,7 @@ fn is_definition(statement: &Statement<'_>) -> Option<bool> {
     if statement.starts_with(&of_rows)
         || statement.starts_with(&["SELECT setval (", "SELECT pg_catalog . setval ("])
         || statement.sql.starts_with(BUDGET_BLOCK)
+        || statement.sql.starts_with(super::online::OWNER_BLOCK)
     {
         return Some(false);
     }

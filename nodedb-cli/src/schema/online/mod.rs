@@ -40,6 +40,8 @@ const SHADOW: &str = "ndb_new_";
 const PART: &str = "ndb_fill_";
 /// The trigger. Triggers fire in the order of their names, and it must see what the others have assigned.
 const TRIGGER: &str = "\"~ndb_fill\"";
+/// The beginning of the statement that gives the trigger's function to the owner of the table.
+pub const OWNER_BLOCK: &str = "DO 'BEGIN /* the owner of the table */ ";
 
 type Transactions = Vec<Vec<Step>>;
 

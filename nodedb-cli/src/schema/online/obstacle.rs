@@ -18,20 +18,13 @@ use crate::words::{Words, bare, identifiers, qualifier};
 const ENGINES: [&str; 4] = ["document", "kv", "timeseries", "array"];
 /// The names of the tables whose rows are in a tablespace.
 const COLD: &str = "SELECT oid::regclass FROM pg_class WHERE reltablespace <> 0 AND relkind = 'r'";
-/// For a table: its owner, whether that is the current role, whether row policies apply to it, and a publication.
-const OF_TABLE: &str = "SELECT quote_ident(r.rolname), r.rolname = current_user, \
+/// For a table: its owner, whether row policies apply to it, and a publication.
+const OF_TABLE: &str = "SELECT quote_ident(r.rolname), \
     c.relrowsecurity AND c.relforcerowsecurity AND NOT (r.rolsuper OR r.rolbypassrls), \
     (SELECT min(pubname::text) FROM pg_publication_tables p \
     WHERE c.oid = ANY (partition_ancestors(format('%I.%I', schemaname, tablename)::regclass)) \
     OR c.oid = format('%I.%I', schemaname, tablename)::regclass) \
     FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner WHERE c.oid = ";
-
-/// The owner of a table.
-pub struct Owner {
-    /// The role's name, as SQL.
-    pub name: String,
-    pub is_current: bool,
-}
 
 /// Returns a reason that the definitions show.
 pub fn in_schema(table: &Table<'_>) -> Option<String> {
@@ -173,12 +166,12 @@ fn copies_whole_rows(routine: &Item, table: &Table<'_>) -> bool {
     is_related && text.contains("insertinto") && forms.iter().any(|own| text.contains(own))
 }
 
-/// Returns the owner of the table, or a reason that only a server knows. `copy` is the rehearsal, and `real` the database.
+/// Returns the owner of the table as SQL, or a reason that only a server knows. `copy` is the rehearsal, and `real` the database.
 pub async fn in_database(
     table: &Table<'_>,
     copy: &Client,
     real: &Client,
-) -> Result<Result<Owner, String>> {
+) -> Result<Result<String, String>> {
     let name = table.name;
     if Key::find(copy, name, &BTreeSet::new()).await?.is_none() {
         return Ok(Err(format!(
@@ -195,15 +188,12 @@ pub async fn in_database(
     let rows = ask(copy, &format!("{OF_TABLE}{}::regclass", literal(name))).await?;
     Ok(match rows.first() {
         None => Err(format!("{name} is not a table")),
-        Some(row) if row.text(2) == "t" => {
+        Some(row) if row.text(1) == "t" => {
             Err(format!("the row policies of {name} apply to its owner"))
         }
-        Some(row) if let Some(publication) = row.field(3) => Err(format!(
+        Some(row) if let Some(publication) = row.field(2) => Err(format!(
             "the subscribers of publication {publication} would get the new columns"
         )),
-        Some(row) => Ok(Owner {
-            name: row.text(0).to_owned(),
-            is_current: row.text(1) == "t",
-        }),
+        Some(row) => Ok(row.text(0).to_owned()),
     })
 }

@@ -3,9 +3,11 @@
 use anyhow::Result;
 use sha2::{Digest, Sha256};
 
-use super::obstacle::{self, Owner};
+use super::obstacle;
 use super::shadow::{Shadow, Source, Table};
-use super::{PART, TRIGGER, Transactions, is_unfinished, outline, refused, trigger_of};
+use super::{
+    OWNER_BLOCK, PART, TRIGGER, Transactions, is_unfinished, outline, refused, trigger_of,
+};
 use crate::dump::item::{Catalog, Item, Kind};
 use crate::dump::literal;
 use crate::schema::diff::Change;
@@ -191,7 +193,7 @@ impl<'a> Phases<'a> {
     }
 
     /// `done` are the earlier steps of the plan.
-    fn add(&self, owner: &Owner, done: &[Step]) -> Vec<Step> {
+    fn add(&self, owner: &str, done: &[Step]) -> Vec<Step> {
         let (name, [current, wanted]) = (self.table.name, self.table.schemas());
         let mut steps = Vec::new();
         if let Some(trigger) = trigger_of(name, current).filter(|own| !own.sql.contains(&self.id)) {
@@ -235,7 +237,7 @@ impl<'a> Phases<'a> {
                 let (counter, of) = (self.counter(shadow), type_of(shadow.column));
                 let all = [
                     format!("CREATE SEQUENCE {counter} AS {of} {options}"),
-                    format!("ALTER SEQUENCE {counter} OWNER TO {}", owner.name),
+                    format!("ALTER SEQUENCE {counter} OWNER TO {owner}"),
                     format!("ALTER SEQUENCE {counter} OWNED BY {name}.{}", shadow.name),
                 ];
                 steps.extend(all.map(|sql| self.step(Phase::Add, sql)));
@@ -245,7 +247,7 @@ impl<'a> Phases<'a> {
     }
 
     /// The function belongs to the table's owner. It runs as that role if it names anything that a writer may not use.
-    fn keep_in_step(&self, owner: &Owner) -> Vec<Step> {
+    fn keep_in_step(&self) -> Vec<Step> {
         let (table, function) = (self.table.name, self.qualified(&self.id));
         let (mut body, mut clauses, mut is_definer) = (String::new(), String::new(), false);
         for shadow in &self.table.shadows {
@@ -283,10 +285,13 @@ impl<'a> Phases<'a> {
             format!("ALTER TABLE {table} ENABLE ALWAYS TRIGGER {TRIGGER}"),
         ];
         all.extend(is_definer.then(|| format!("REVOKE ALL ON FUNCTION {function}() FROM PUBLIC")));
-        all.extend(
-            (!owner.is_current)
-                .then(|| format!("ALTER FUNCTION {function}() OWNER TO {}", owner.name)),
-        );
+        // A saved plan may meet a table of another owner, whose code must not run as the role of the plan (S3).
+        let [function, table] = [function.as_str(), table].map(literal);
+        let block = literal(&format!(
+            "EXECUTE format('ALTER FUNCTION %s() OWNER TO %I', {function}, \
+             (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = {table}::regclass)); END"
+        ));
+        all.push(format!("{OWNER_BLOCK}{}", &block[1..]));
         all.into_iter()
             .map(|sql| self.step(Phase::KeepInStep, sql))
             .collect()
@@ -505,7 +510,7 @@ impl<'a> Phases<'a> {
                 Ok(owner) => owner,
                 Err(reason) => return Ok(Err(reason)),
             };
-        let mut all = vec![[self.add(&owner, done), self.keep_in_step(&owner)].concat()];
+        let mut all = vec![[self.add(&owner, done), self.keep_in_step()].concat()];
         all.extend(self.fill().map(|step| vec![step]));
         if let Some((check, rejected)) = self.proof() {
             all.extend(self.checking(&self.id, &check, rejected));
