@@ -296,6 +296,29 @@ async fn a_default_loses_to_a_value_from_before_the_option() {
 }
 
 #[tokio::test]
+async fn the_default_of_a_new_counter_is_not_added_to_inserted_rows() {
+    let folder = Folder::new("peers-credits");
+    let [a, b] = pair(
+        &folder,
+        "CREATE TABLE notes (id int PRIMARY KEY) WITH (sync = 'peers')",
+    )
+    .await;
+    let migration = "ALTER TABLE notes ADD n bigint DEFAULT 100, SET (sync_counters = 'n')";
+    a.run(migration).await;
+    a.run("INSERT INTO notes VALUES (1, DEFAULT), (2, 7), (3, 0)")
+        .await;
+    connect(&a, &b, "notes").await;
+    b.wait_for("SELECT count(*) FROM notes", "3").await;
+    b.run(&format!(
+        "{migration}; UPDATE notes SET n = n + 1 WHERE id = 2"
+    ))
+    .await;
+    for node in [&a, &b] {
+        node.wait_for(ROWS, "(1,100) (2,8) (3,0)").await;
+    }
+}
+
+#[tokio::test]
 async fn a_restored_copy_is_a_new_writer_and_holds_its_peers() {
     let folder = Folder::new("peers-restore");
     let [a, b] = pair(&folder, NOTES).await;

@@ -37,8 +37,8 @@ pub struct Counter {
     /// The part of the value that no writer has added, such as the value from before sync.
     #[serde(rename = "b")]
     pub base: Option<i128>,
-    /// The age of the base, as a commit timestamp: when its table began to be shared, or for a base of zero the time of the
-    /// first addition. `None` for zero and NULL without additions.
+    /// The age of the base, as a commit timestamp: when its table began to be shared. Zero, NULL and a default that a node
+    /// has filled in get their age with the first addition, and have none before.
     #[serde(rename = "s")]
     pub since: Option<u64>,
     #[serde(rename = "t")]
@@ -184,7 +184,7 @@ impl Row {
                 own.tallies.len() <= WRITERS_MAX
                     && match own.since {
                         Some(_) => own.base.is_some(),
-                        None => own.tallies.is_empty() && own.base.unwrap_or(0) == 0,
+                        None => own.tallies.is_empty(),
                     }
                     && own.tallies.values().all(is_tally)
                     && (own.base).map_or(own.tallies.is_empty(), |base| {

@@ -20,6 +20,8 @@ pub struct Addition {
     pub value_max: i128,
     /// The [`Counter::since`] of a counter that has no stamps yet.
     pub since: u64,
+    /// The present commit timestamp, which replaces `since` if the counter has a default that was filled in.
+    pub now: u64,
 }
 
 /// A local write of one row.
@@ -89,7 +91,7 @@ impl Stamps {
     ) -> Row {
         let cell = |(field, value): (Field, Plain)| match value {
             Plain::Text(text) => {
-                let is_filled = self.is_inserted || filled.contains(&field);
+                let is_filled = self.is_filled(field, filled);
                 let unwritten = if is_filled {
                     Stamp::FILLED
                 } else {
@@ -105,7 +107,9 @@ impl Stamps {
                 let (since, tallies) = match tallies {
                     Some((since, tallies)) => (Some(*since), tallies.clone()),
                     None => (
-                        value.filter(|own| *own != 0).map(|_| since),
+                        value
+                            .filter(|own| *own != 0 && !self.is_filled(field, filled))
+                            .map(|_| since),
                         BTreeMap::new(),
                     ),
                 };
@@ -154,6 +158,14 @@ impl Stamps {
     fn write_of(&self, field: Field) -> Option<(Stamp, Vector)> {
         let write = self.writes.iter().find(|(.., all)| all.contains(&field));
         write.map(|(stamp, replaced, _)| (*stamp, replaced.clone()))
+    }
+
+    /// Whether a column has a default that nobody has written. `filled` is as in [`Stamps::present`].
+    fn is_filled(&self, field: Field, filled: &[Field]) -> bool {
+        match self.write_of(field) {
+            Some((stamp, _)) => stamp == Stamp::FILLED,
+            None => self.is_inserted || filled.contains(&field),
+        }
     }
 
     fn add_write(&mut self, field: Field, stamp: Stamp, replaced: &Vector) {
@@ -217,8 +229,14 @@ impl Stamps {
             self.add_write(*field, Stamp(time_us, write.writer), replaced);
         }
         for addition in &write.additions {
+            let is_filled = self.is_filled(addition.field, &[]);
+            let since = if is_filled {
+                addition.now
+            } else {
+                addition.since
+            };
             self.forget_writes(&[addition.field]);
-            let first = || (addition.since, BTreeMap::new());
+            let first = || (since, BTreeMap::new());
             let (_, tallies) = self.tallies.entry(addition.field).or_insert_with(first);
             let own = tallies.entry(write.writer).or_default();
             *own = Tally(time_us, own.1.saturating_add(addition.amount));

@@ -73,6 +73,7 @@ impl Node {
             field: FIELDS[2],
             amount,
             value_max: VALUE_MAX,
+            now: 10 * self.writer + now_us,
             since: if self.count() == Some(amount) {
                 10 * self.writer + now_us
             } else {

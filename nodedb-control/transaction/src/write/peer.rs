@@ -79,10 +79,13 @@ pub(super) fn local_write(
             return Err(Failure::unsupported(what).with_hint("Set it to 0."));
         }
         let amount = after.unwrap_or(0) - before.unwrap_or(0);
-        write.additions.extend((amount != 0).then_some(Addition {
+        // An inserted 0 must win over the default that a peer fills in when it adds the column.
+        let is_addition = amount != 0 || before.is_none() && after.is_some();
+        write.additions.extend(is_addition.then_some(Addition {
             field: at,
             amount,
             value_max: counter.value_max,
+            now,
             since: if before.unwrap_or(0) == 0 { now } else { epoch },
         }));
     }

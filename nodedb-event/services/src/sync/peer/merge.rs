@@ -42,6 +42,8 @@ const ATTEMPTS_MAX: u32 = 6;
 const TABLE_LOCK_EVERY: u32 = 3;
 /// Ends a statement whose checks or generated columns do not. Other merges wait for this one.
 const STATEMENT_TIMEOUT: &str = "30s";
+/// After a lack of memory, the pages get this many times smaller.
+const PAGE_DIVISOR: usize = 16;
 /// A page ends with the line that exceeds this size.
 const PAGE_BYTES: usize = 1 << 20;
 /// The parser may need many times the size of a line. From this size on, that memory is charged first.
@@ -66,17 +68,31 @@ pub(super) async fn merge(
     is_current: &dyn Fn() -> bool,
 ) -> Result<u64> {
     let (turn, mut attempt) = (worker.node.sync.merge_turn(worker.database()), 1);
+    let mut page_rows = PAGE_ROWS;
     loop {
         let guard = turn.lock().await;
         let mut session = node_session(worker)?;
         session.set("statement_timeout", Some(STATEMENT_TIMEOUT), false)?;
         let locks_tables = attempt % TABLE_LOCK_EVERY == 0;
-        let failure = match Box::pin(run(&mut session, received, locks_tables, is_current)).await {
+        let failure = match Box::pin(run(
+            &mut session,
+            received,
+            locks_tables,
+            page_rows,
+            is_current,
+        ))
+        .await
+        {
             Ok(changed) => return session.commit_block().await.map(|()| changed),
             Err(failure) => failure,
         };
         session.roll_back_block().await;
         drop((session, guard));
+        // The stored rows of a page can be far larger than its lines, which may be tombstones.
+        if failure.code() == SqlState::OutOfMemory && page_rows > 1 {
+            page_rows = page_rows.div_ceil(PAGE_DIVISOR);
+            continue;
+        }
         use SqlState::{DeadlockDetected, LockNotAvailable, SerializationFailure};
         let is_transient = matches!(
             failure.code(),
@@ -98,6 +114,7 @@ async fn run(
     session: &mut Session,
     received: &Received<'_>,
     locks_tables: bool,
+    page_rows: usize,
     is_current: &dyn Fn() -> bool,
 ) -> Result<u64> {
     session.begin_block(Modes {
@@ -125,7 +142,7 @@ async fn run(
         let mut left = *rows;
         while left > 0 {
             let (mut page, mut bytes) = (Vec::new(), 0);
-            while page.len() < left.min(PAGE_ROWS) && bytes < PAGE_BYTES {
+            while page.len() < left.min(page_rows) && bytes < PAGE_BYTES {
                 let line = lines.next().ok_or_else(malformed)?;
                 bytes += line.len();
                 page.push(line.to_vec());
