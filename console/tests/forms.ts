@@ -202,7 +202,9 @@ scenario("a peer is created, shows its rows and a conflict, and is disabled and 
   await visit("server?tab=Peers");
   await see("There are no peers");
   await click("Show the key");
-  await see(/^[0-9a-f]{64}$/);
+  // Only a build with the feature iroh has a key.
+  await see(/^[0-9a-f]{64}$|a peer's key on this node/);
+  tab.expectStatus(501);
   await click("New peer");
   await field('public."Shared"').check();
   await submit(tab, { Name: "My laptop", URL: `${node.url}/laptop` });

@@ -76,6 +76,9 @@ pub struct Dump {
     /// Leave out privileges: GRANT, REVOKE and ALTER DEFAULT PRIVILEGES
     #[arg(long)]
     no_privileges: bool,
+    /// Leave out the peers. Nodes with one schema have different ones.
+    #[arg(skip)]
+    no_peers: bool,
 }
 
 /// Formats the error of a failed statement for the user.
@@ -190,6 +193,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
 pub async fn definitions(client: &Client, as_written: bool) -> Result<(Catalog, String)> {
     let dump = Dump {
         schema_only: true,
+        no_peers: true,
         ..Dump::default()
     };
     ask(client, &format!("SET stored_definitions = {as_written}")).await?;

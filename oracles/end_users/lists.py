@@ -172,7 +172,9 @@ def without_sql(site, user):
     for method in ["GET", "PUT"]:
         site.same(user.request(method, "/v1/values/public/plain/body?id=1").get("code"), DENIED, f"{method} of a value")
     for path, methods in user.request("GET", "/openapi.json")["paths"].items():
-        if not re.match("/(v1/(quer|transactions|session|sync|live|values|links)|mcp|healthz|readyz|openapi)", path):
+        if not re.match(
+            "/(v1/(quer|transactions|session|sync/pu|live|values|links)|rest/|mcp|healthz|readyz|openapi)", path
+        ):
             path = re.sub("{.*}", "news" if "topics" in path else "changes", path)
             for method in methods.keys() & {"get", "post", "delete"}:
                 user.request(method.upper(), path, [{"key": "k", "value": 1}] if method == "post" else None)

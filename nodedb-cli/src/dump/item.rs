@@ -60,8 +60,6 @@ pub enum Kind {
     Webhook,
     /// A publication, or one of its tables or schemas.
     Publication,
-    /// A peer, or one of its tables.
-    Peer,
     Schedule,
     /// What one grantor has granted to one role on one object.
     Privileges,

@@ -34,10 +34,7 @@ async fn write_peers(client: &Client, out: &mut Script) -> Result<()> {
                 format!("KEY {}{clauses}", literal(key))
             }
         };
-        out.define(
-            Gap::Before,
-            object.created(Kind::Peer, &target).compared_by(&target),
-        )?;
+        out.define(Gap::Before, object.created(Kind::Replaceable, &target))?;
         if peer.text(5) == "f" {
             out.define(
                 Gap::None,
@@ -47,11 +44,11 @@ async fn write_peers(client: &Client, out: &mut Script) -> Result<()> {
         for table in tables.iter().filter(|own| own.text(0) == peer.text(0)) {
             let what = format!("TABLE {}", table.text(1));
             let item = object.property(
-                Kind::Peer,
+                Kind::Setting,
                 &what,
                 [&format!("ADD {what}"), &format!("DROP {what}")],
             );
-            out.define(Gap::None, item.named(&object.name).needing(table.text(1)))?;
+            out.define(Gap::None, item)?;
         }
     }
     Ok(())
@@ -88,6 +85,8 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
         let options = format!("sync = {mode}, sync_retention = {retention}{counters}");
         out.set_options(Gap::After, &Object::new("TABLE", name), &options)?;
     }
-    write_peers(client, &mut out).await?;
+    if !dump.no_peers {
+        write_peers(client, &mut out).await?;
+    }
     Ok(out)
 }

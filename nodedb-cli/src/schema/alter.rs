@@ -45,7 +45,7 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
         }
         Kind::Extension => vec![by(format!("ALTER EXTENSION {name} SET SCHEMA {body}"))],
         Kind::Sequence => vec![by(format!("ALTER SEQUENCE {name} {body}"))],
-        Kind::Webhook | Kind::AuthProvider | Kind::Peer => {
+        Kind::Webhook | Kind::AuthProvider => {
             vec![by(format!("ALTER {} {body}", new.key))]
         }
         Kind::Model => {

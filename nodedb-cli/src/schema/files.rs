@@ -22,6 +22,7 @@ const OF_SERVER: &[&str] = &[
     "TOKEN",
     "SYSTEM",
     "SUBSCRIPTION",
+    "PEER",
 ];
 
 pub struct File {

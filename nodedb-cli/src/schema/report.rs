@@ -53,8 +53,7 @@ pub fn without_secrets(sql: &str) -> String {
     let is_of_model = sql.starts_with("CREATE MODEL") || sql.starts_with("ALTER MODEL");
     for token in split::tokens(sql) {
         let is_secret = token.kind == Kind::Text
-            && (["SECRET", "CONNECTION"].contains(&last[1])
-                || is_of_model && last == ["api_key", "="]);
+            && (last[1] == "SECRET" || is_of_model && last == ["api_key", "="]);
         shown.push_str(if is_secret { "<hidden>" } else { token.text });
         if !token.is_blank() {
             last = [last[1], token.text];

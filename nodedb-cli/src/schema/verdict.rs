@@ -125,7 +125,7 @@ impl Verdict {
             | Topic | NotNull | Identity | Generated | Expression | Embedding | PrimaryKey
             | Constraint | Period | Index | Versioning | Attachment | View | MaterializedView
             | Refresh | Graph | Trigger | Replaceable | Stream | ConsumerGroup | Webhook
-            | Publication | Peer | Schedule | Privileges | Setting => HARMLESS,
+            | Publication | Schedule | Privileges | Setting => HARMLESS,
         }
     }
 
@@ -187,7 +187,7 @@ impl Verdict {
             }
             // A constraint is only validated. A new key's effects on history and sync are steps of their own.
             Extension | Sequence | Routine | Model | AuthProvider | Identity | Expression
-            | PrimaryKey | Constraint | View | Trigger | Webhook | Peer | Schedule | Privileges
+            | PrimaryKey | Constraint | View | Trigger | Webhook | Schedule | Privileges
             | Setting => HARMLESS,
             Container | Collation | Enum | Composite | Domain | DomainRule | SequenceOwner
             | Tablespace | Table | Topic | NotNull | Generated | Embedding | Period | Index
@@ -233,8 +233,6 @@ impl Verdict {
             Versioning => Verdict::losing("the history", parent, None),
             Stream | Webhook => Verdict::losing("the unread events", name, None),
             Publication => Verdict::losing("the changes for subscribers", name, None),
-            // Each node has other peers, so shared files often have none.
-            Peer => Verdict::losing("the sync with a peer", name, None),
             Trigger if is_async(item) => {
                 Verdict::losing("the events that wait for a trigger", parent, None)
             }

@@ -442,3 +442,21 @@ async fn a_pull_needs_the_privilege_to_read_every_column() {
     );
     pull(json!(vec![table; 65])).await.refused(400, "22023");
 }
+
+#[tokio::test]
+async fn schema_files_leave_the_peers_of_a_node_alone() {
+    let folder = Folder::new("peers-schema");
+    let [a, b] = pair(&folder, NOTES).await;
+    a.pull_from(&b, "notes").await;
+    let file = folder.path().join("schema.sql");
+    let url = format!("postgres://nodedb@{}/nodedb", a.server.pg);
+    let check = |text: &str| {
+        std::fs::write(&file, text).expect("the file is written");
+        ndb(&["schema", "plan", "--check", "--url", &url], &file)
+    };
+    let (is_good, said) = check(NOTES);
+    assert!(is_good, "{said}");
+    let peer = "CREATE PEER q CONNECTION 'http://localhost:1'";
+    let (is_good, said) = check(&format!("{NOTES}; {peer}"));
+    assert!(!is_good && said.contains("PEER"), "{said}");
+}

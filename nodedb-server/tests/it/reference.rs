@@ -64,6 +64,7 @@ const SPECIAL_FUNCTIONS: &[[&str; 4]] = &[
     ["ndb_consume_stream(stream, group_name [, max_rows [, wait]])", "rows of events", "takes the next events for a consumer group", "topics.md#groups-on-change-streams"],
     ["ndb_consume_topic(topic, group_name [, max_rows [, wait]])", "rows of messages", "takes the next messages for a consumer group", "topics.md#consuming"],
     ["ndb_publish(topic, key, value)", "`void`", "publishes a message at the commit", "topics.md#publishing"],
+    ["ndb_peer_key()", "`text`", "the public key of this node, by which its peers name it", "peer-networks.md"],
     ["pagerank(graph [, options])", "rows of `key`, `rank`", "PageRank of each vertex", "graph-algorithms.md#the-functions"],
     ["bfs(graph, source [, options])", "rows of `key`, `depth`, `parent`", "breadth-first search", "graph-algorithms.md#the-functions"],
     ["sssp(graph, source [, options])", "rows of `key`, `distance`, `parent`", "shortest weighted paths from a source", "graph-algorithms.md#the-functions"],

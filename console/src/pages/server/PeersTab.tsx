@@ -118,7 +118,7 @@ function State({ enabled, last_error, synced_at }: Peer) {
   return synced_at ? <Badge hue="green">synced</Badge> : <Badge hue="blue">connecting</Badge>;
 }
 
-/** The key is read on request, because the first reading creates it. */
+/** The key is read on request, because a build without the feature `iroh` has none. */
 function OwnKey() {
   const read = useMutation({
     mutationFn: async () => records<{ key: string }>(await execute({ sql: "SELECT ndb_peer_key() AS key" }))[0]!.key,

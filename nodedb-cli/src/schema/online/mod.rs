@@ -148,9 +148,10 @@ impl<'a> Start<'a> {
             parts
                 .all(|own| !table.table.has(own.table()) || self.present.get(&own.key) == Some(own))
         };
-        let (early, late) = match tables.iter().all(is_unrenamed) {
-            true => (&[][..], self.renames),
-            false => (self.renames, &[][..]),
+        let (early, late) = if tables.iter().all(is_unrenamed) {
+            (&[][..], self.renames)
+        } else {
+            (self.renames, &[][..])
         };
         let mut prepared = Transactions::new();
         if let Some(refusal) = rehearsal.run(early).await? {

@@ -145,6 +145,7 @@ async fn open(node: &Node, mut stream: Stream) -> Option<Opened> {
 pub(super) async fn serve(
     mut listener: Listener,
     router: Router,
+    has_rest: bool,
     stopped: impl Future<Output = ()>,
 ) {
     let service = TowerToHyperService::new(router);
@@ -160,7 +161,7 @@ pub(super) async fn serve(
         let (node, service, stopping) = (listener.node.clone(), service.clone(), stopping.clone());
         connections.spawn(async move {
             let admission = stream.admission.clone();
-            let served = pin!(connection(&node, stream, service, stopping));
+            let served = pin!(connection(&node, stream, service, has_rest, stopping));
             admission.serve(eviction, served).await;
         });
     }
@@ -173,6 +174,7 @@ async fn connection(
     node: &Node,
     stream: Stream,
     service: TowerToHyperService<Router>,
+    has_rest: bool,
     mut stopping: watch::Receiver<()>,
 ) {
     // reason: a client that says nothing holds a connection.
@@ -214,7 +216,8 @@ async fn connection(
         .keep_alive(scope != Scope::Node)
         .max_buf_size(HTTP_HEAD_BYTES_MAX)
         .header_read_timeout(HEAD_MAX);
-    let connection = builder.serve_connection(TokioIo::new(Escaping::new(stream)), answer);
+    let stream = TokioIo::new(Escaping::new(stream, has_rest));
+    let connection = builder.serve_connection(stream, answer);
     let mut connection = pin!(connection.with_upgrades());
     let ended = tokio::select! {
         _ = &mut connection => true,

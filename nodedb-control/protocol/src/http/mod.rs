@@ -122,6 +122,7 @@ pub fn serve(
     rest: rest::Settings,
 ) -> LocalBoxFuture<'static, std::io::Result<()>> {
     Box::pin(async move {
+        let has_rest = !rest.schemas.is_empty();
         let server = Server {
             pool,
             node: node.clone(),
@@ -165,7 +166,7 @@ pub fn serve(
         let listener = Listener::new(listener, node.clone());
         let stopped = async move { node.shutdown.reached(Stage::Stopping).await };
         tokio::select! {
-            () = listener::serve(listener, router, stopped) => {}
+            () = listener::serve(listener, router, has_rest, stopped) => {}
             () = uploads.expire() => {}
         }
         Ok(())

@@ -106,10 +106,15 @@ pub(in crate::http) struct Escaping<S> {
 }
 
 impl<S> Escaping<S> {
-    pub(in crate::http) fn new(stream: S) -> Escaping<S> {
+    /// Without `has_rest` it passes all bytes on unread.
+    pub(in crate::http) fn new(stream: S, has_rest: bool) -> Escaping<S> {
+        let mut framing = Framing::default();
+        if !has_rest {
+            framing.place = Place::Unknown;
+        }
         Escaping {
             stream,
-            framing: Framing::default(),
+            framing,
             pending: Bytes::new(),
         }
     }

@@ -293,7 +293,7 @@ fn not_found(schema: &Schema, origin: &Relation, embedding: &Embedding) -> Error
         .filter(|name| !is_isolated || *name != wrong);
     let similar = suggestions(wrong, others, LOOSE).into_iter();
     // If the two are related, it is the hint that is wrong.
-    let is_known = is_related(&&wrong[..]);
+    let is_known = is_related(&wrong);
     let right = similar
         .filter(|name| !is_known && *name != wrong)
         .take(SUGGESTIONS_MAX)
