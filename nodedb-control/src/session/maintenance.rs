@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_ddl::statement::partitions;
+use nodedb_ddl::table::SHADOW_PREFIX;
 use nodedb_ddl::table::partition::aging::{self, Step};
 use nodedb_query::Bound;
 use nodedb_query::plans::Prepared;
@@ -39,6 +40,27 @@ use super::schema::boxed;
 
 pub fn table_changed() -> Failure {
     Failure::new(SqlState::ObjectInUse, "the table was changed concurrently")
+}
+
+/// The trigger with which `ndb schema` keeps shadow columns in step. A write that it misses is lost when they replace the
+/// old columns, so `backfill_mode` skips it only for their own fill.
+const FILL_TRIGGER: &str = "~ndb_fill";
+
+/// Whether a statement is an `UPDATE` of shadow columns alone.
+fn assigns_only_shadows(prepared: &Prepared) -> bool {
+    let Statement::Sql(statement) = &prepared.parsed.statement else {
+        return false;
+    };
+    let ast::Statement::Update(update) = &**statement else {
+        return false;
+    };
+    update.assignments.iter().all(|own| {
+        let ast::AssignmentTarget::ColumnName(name) = &own.target else {
+            return false;
+        };
+        let column = name.0.first().and_then(|part| part.as_ident());
+        column.is_some_and(|own| own.value.starts_with(SHADOW_PREFIX))
+    })
 }
 
 /// A guard under which an `UPDATE` runs in `backfill_mode`. Dropping it restores the session, even if the call is abandoned.
@@ -72,7 +94,7 @@ impl Session {
     }
 
     /// Runs an `UPDATE` of `target` as a table rewrite would: as the table's owner (S3), and without the triggers of the
-    /// table and its partitions. Fails with 42501 unless the current role may alter these tables.
+    /// table and its partitions, except for [`FILL_TRIGGER`]. Fails with 42501 unless the current role may alter these tables.
     pub(super) fn run_backfill<'a>(
         &'a mut self,
         target: &'a ObjectName,
@@ -86,14 +108,16 @@ impl Session {
                 let what = format!("backfill_mode for \"{name}\", which is not a table,");
                 return Err(Failure::unsupported(what));
             };
-            let mut skipped = Vec::new();
+            let (mut skipped, is_fill) = (Vec::new(), assigns_only_shadows(prepared));
             for own in catalog.descendants(table).into_iter().chain([table]) {
                 if who.is_restricted || !own.access.is_owned_by(&who) {
                     let message = format!("must be owner of table {}", own.name);
                     return Err(Failure::new(SqlState::InsufficientPrivilege, message)
                         .with_detail("The setting backfill_mode is on."));
                 }
-                skipped.extend(own.triggers.iter().map(|trigger| trigger.id));
+                let all = own.triggers.iter();
+                let off = all.filter(|trigger| is_fill || &*trigger.name != FILL_TRIGGER);
+                skipped.extend(off.map(|trigger| trigger.id));
             }
             let owner = Some(table.access.owner);
             let path = self.settings.get("search_path")?;

@@ -38,3 +38,6 @@ pub mod topic;
 pub mod typed;
 pub(super) mod unchecked;
 pub(crate) mod validation;
+
+/// The beginning of the names of the shadow columns, which `ndb schema` fills before they replace other columns.
+pub const SHADOW_PREFIX: &str = "ndb_new_";

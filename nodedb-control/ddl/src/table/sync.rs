@@ -111,6 +111,14 @@ pub(crate) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -> Result
             "a GENERATED ALWAYS identity column outside of a replica's key",
         ),
         (
+            // The server lacks them, so it would refuse each change of the replica.
+            table.properties.subscribed.is_some()
+                && table
+                    .shown()
+                    .any(|(_, own)| own.name.starts_with(super::SHADOW_PREFIX)),
+            "the shadow columns of a backfill",
+        ),
+        (
             table.properties.subscribed.is_some() && table.has_object_names(),
             "a column of regclass or another OID alias type",
         ),

@@ -86,7 +86,14 @@ pub(super) fn refuse_older_snapshots(ddl: &DdlContext, table: &Collection) {
 /// Whether a valid check of the table proves that the column at position `at` has no NULL.
 pub(super) fn excludes_nulls(table: &Collection, at: usize) -> bool {
     let column = &table.columns[at];
-    let is_column = |value: &Expr| matches!(value, Expr::Identifier(own) if name::fold(own).is_ok_and(|own| own == column.name));
+    let is_column = |value: &Expr| {
+        let Expr::Identifier(own) = value else {
+            return false;
+        };
+        // Without quotes, a reserved word such as `current_schema` is not a column.
+        (own.quote_style.is_some() || quoted(&column.name) == column.name)
+            && name::fold(own).is_ok_and(|own| own == column.name)
+    };
     let counted = format!("num_nulls({}) = 0", quoted(&column.name));
     let valid = table.checks.iter().filter(|check| check.is_valid);
     let mut terms = Vec::from_iter(valid.filter_map(|own| parse::expression(&own.condition).ok()));
