@@ -15,6 +15,9 @@ ranges     its position, its rate, and what it does after errors, deadlocks and 
 backfill   under writes and with five kills, a backfill and then a plan leave every row right, and no writer waits long
 phases     a plan with a backfill keeps all that belongs to its table, continues after a kill, and cleans up after a failure
 obstacles  where a backfill is impossible, the plan blocks and says why
+meanwhile  the switch undoes no write and no definition of another session
+stale      shadow columns are not used after their trigger was disabled or dropped
+replica    a table of a sync subscription gets no shadow columns
 rights     a backfill runs no code of a table's owner with the privileges of the runner
 conversions  random tables get other types and volatile defaults under writes, and equal a copy that was rewritten
 templates  a copy of a database in use is consistent, and its streams and consumers work

@@ -32,6 +32,9 @@ PARTS = {
     "backfill": backfills.check_kills,
     "phases": online.check_phases,
     "obstacles": online.check_obstacles,
+    "meanwhile": online.check_meanwhile,
+    "stale": online.check_stale,
+    "replica": online.check_replica,
     "rights": online.check_rights,
     "conversions": conversions.check,
 }

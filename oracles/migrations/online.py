@@ -2,6 +2,8 @@
 
 import re
 
+from combinations.node import PASSWORD
+
 from .backfills import wait_for
 from .changes import sides
 from .database import Database, expect, expect_in
@@ -42,7 +44,18 @@ OBSTACLES = [
     (CONVERTED.format("«¦, secret int»") + "«; GRANT SELECT ON NAME TO PUBLIC¦»", "the old privileges"),
     (CONVERTED.format(", b text") + "; ALTER TABLE NAME ALTER b SET MASK ('*')", "has a mask"),
     (CONVERTED.format("") + "; CREATE FUNCTION f() RETURNS void LANGUAGE sql AS 'INSERT INTO x SELECT * FROM NAME'", "all columns"),
+    (CONVERTED.format("«, ndb_new_a bigint¦»"), "the name of a shadow column"),
+    (CONVERTED.format("") + " PARTITION BY RANGE (id); CREATE TABLE NAME_1 (a «int¦bigint», id int NOT NULL); "
+        "ALTER TABLE NAME ATTACH PARTITION NAME_1 DEFAULT", "its own order of columns"),
 ]  # fmt: skip
+# What another session does during the fill, and a part of the dump that shows it.
+MEANWHILE = [
+    ("ALTER TABLE t ALTER email SET MASK ('*')", "MASK"),
+    ("CREATE INDEX by_email ON t (email)", "by_email"),
+    ("ALTER TABLE t ADD CHECK (email <> '')", "t_email_check"),
+    ("CREATE OR REPLACE VIEW v AS SELECT email FROM t WHERE id > 7", "id > 7"),
+    ("REVOKE SELECT (email) ON t FROM PUBLIC", None),
+]
 TRAP = """
 CREATE FUNCTION trap() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
     BEGIN RESET ROLE; EXCEPTION WHEN OTHERS THEN NULL; END;
@@ -114,6 +127,76 @@ def check_obstacles(node, _):
             expect_in(reason, step["obstacle"] or "")
 
 
+def beside_fill(database, wanted, sql, *options):
+    """Applies a schema, and runs `sql` after the fill has passed the first row. Returns the exit status and the errors."""
+    database.write("schema.sql", wanted)
+    holder, runner = database.connect(), database.start("schema", "apply", "--rate", "40", *options)
+    wait_for(lambda: filled(database, "ndb_new_a") > 0, runner)
+    # The runner cannot pass this lock, however slow the machine is.
+    holder.must(f"BEGIN; SELECT FROM t WHERE id = 100 FOR UPDATE; {sql}; COMMIT")
+    errors = runner.communicate()[1]
+    return runner.returncode, errors
+
+
+def check_meanwhile(node, _):
+    """The switch undoes nothing that another session has done to a column which it replaces."""
+    before, after = sides("""CREATE TABLE t (id int PRIMARY KEY, b int, a «int¦bigint», at timestamp, email text);
+        CREATE VIEW v AS SELECT email FROM t; GRANT SELECT (email) ON t TO PUBLIC; «¦CREATE INDEX ON t (b);»""")
+    rows = "INSERT INTO t SELECT g, g, g, '2020-01-01', 'm' FROM generate_series(1, 100) g"
+    update = "UPDATE t SET at = '2025-05-05' WHERE id = 1"
+    for sql, shown in MEANWHILE:
+        with Database(node) as database:
+            database.must(f"{before}; {rows}")
+            expect_in("has changed meanwhile", beside_fill(database, after, sql)[1])
+            expect((shown or "GRANT") in database.dump(), bool(shown), f"the dump after {sql}")
+    for sql, status in [
+        (f"SET backfill_mode = on; {update}; RESET backfill_mode; COMMENT ON COLUMN t.b IS 'not replaced'", 0),
+        (f"ALTER TABLE t DISABLE TRIGGER ALL; {update}; ALTER TABLE t ENABLE TRIGGER ALL", 3),
+    ]:
+        with Database(node) as database:
+            database.must(f"{before}; {rows}")
+            expect(beside_fill(database, after, sql)[0], status, f"the exit status after {sql}")
+            expect(database.value("SELECT at::date FROM t WHERE id = 1"), "2025-05-05", f"the value after {sql}")
+    with Database(node) as database:
+        database.must('CREATE TABLE t ("current_schema" int CHECK (current_schema IS NOT NULL))')
+        database.must("INSERT INTO t VALUES (NULL)")
+        altered = database.connection.run('ALTER TABLE t ALTER "current_schema" SET NOT NULL')
+        expect(altered.code, "23502", "SET NOT NULL beside a check of a keyword")
+
+
+def check_stale(node, _):
+    """Shadow columns are not used after their trigger was disabled or dropped, even if no check could find a missed row."""
+    before, after = sides("""CREATE TABLE t (id int PRIMARY KEY, a «timestamp¦timestamptz») PARTITION BY RANGE (id);
+        CREATE TABLE part PARTITION OF t DEFAULT""")
+    for sql in ['ALTER TABLE part DISABLE TRIGGER "~ndb_fill"', 'DROP TRIGGER "~ndb_fill" ON t']:
+        with Database(node) as database:
+            database.must(f"{before}; INSERT INTO t SELECT g, '2020-01-01' FROM generate_series(1, 100) g")
+            update = "UPDATE t SET a = '2025-05-05' WHERE id = 1"
+            expect(beside_fill(database, after, f"{sql}; {update}", "--allow-loss")[0], 3, f"the status after {sql}")
+            plan = database.schema("apply", after, "--allow-loss")
+            expect(any(step["phase"] for step in plan), "DISABLE" in sql, f"a backfill after {sql}")
+            expect(database.value("SELECT a::date FROM t WHERE id = 1"), "2025-05-05", f"the value after {sql}")
+            expect("ndb_" in database.dump(), False, f"remains in {database.dump()}")
+
+
+def check_replica(node, _):
+    """The server of a sync replica would refuse changes that have shadow columns."""
+    before, after = sides("CREATE TABLE t (id int PRIMARY KEY«¦, a float8 DEFAULT random()»)")
+    with Database(node) as source, Database(node) as replica:
+        source.must(f"{after} WITH (sync = true)")
+        replica.must(before)
+        replica.write("schema.sql", after)
+        replica.write("migrations/1.sql", replica.ndb("schema", "plan"))
+        address = f"http://nodedb:{PASSWORD}@{node.http}/{source.name}"
+        replica.must(f"CREATE SUBSCRIPTION home CONNECTION '{address}' FOR TABLE t")
+        expect_in("shadow columns", replica.ndb("migrate", "up", status=3))
+        process = replica.start("schema", "plan")
+        output = "".join(process.communicate())
+        expect("ndb_new_" in output, False, f"shadow columns in {output}")
+        expect_in("subscription home would send", output)
+        replica.must("DROP SUBSCRIPTION home")
+
+
 def check_names(database):
     """A role with `CREATE` on the schema takes the names of a saved plan, and overloads the functions that it calls."""
     table = "CREATE TABLE w (id int PRIMARY KEY{}); ALTER TABLE w OWNER TO clerk;"
@@ -127,10 +210,12 @@ def check_names(database):
         CREATE FUNCTION num_nulls(float8) RETURNS int {raises}; RESET ROLE""")
     # The function follows the owner that the table has when the plan runs.
     is_owned = f"SELECT 1 / count(*) FROM pg_proc WHERE oid = '{function}'::regprocedure AND proowner = 'eve'::regrole;"
+    # No default privilege lets another role put it on a table.
+    is_owned += f"SELECT 1 / (NOT has_function_privilege('clerk', '{function}', 'EXECUTE'))::int;"
     plan = plan.replace("OWNER TO clerk", "OWNER TO eve").replace(
         "SET backfill_mode", f"{is_owned} SET backfill_mode", 1
     )
-    database.must("ALTER TABLE w OWNER TO eve")
+    database.must("ALTER TABLE w OWNER TO eve; ALTER DEFAULT PRIVILEGES GRANT ALL ON FUNCTIONS TO clerk")
     head, mark, rest = plan.partition("SET backfill_mode")
     database.write("migrations/2.sql", f"{head}INSERT INTO public.w VALUES (2); {mark}{rest}")
     database.ndb("migrate", "up")

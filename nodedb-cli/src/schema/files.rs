@@ -83,6 +83,7 @@ fn is_definition(statement: &Statement<'_>) -> Option<bool> {
         || statement.starts_with(&["SELECT setval (", "SELECT pg_catalog . setval ("])
         || statement.sql.starts_with(BUDGET_BLOCK)
         || statement.sql.starts_with(super::online::OWNER_BLOCK)
+        || statement.sql.starts_with(super::online::GUARD_BLOCK)
     {
         return Some(false);
     }

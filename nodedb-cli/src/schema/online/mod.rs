@@ -10,13 +10,15 @@
 //!
 //! [`shadow`] finds the shadows of a table, [`obstacle`] the known reasons against them, and [`phases`] writes the steps.
 //! The rehearsal finds the other reasons: a table keeps its plain steps if one of these fails, blocks or loses more.
+//! [`watch`] stops a running plan whose switch would undo the change of another session.
 //!
-//! Before the switch, all steps can be repeated. The name of the trigger's function has a hash of what is being built. So
-//! a later plan continues an interrupted one if it builds the same, and otherwise removes its shadows first.
+//! The name of the trigger's function has a hash of what is being built. So a later plan continues an interrupted one if it
+//! builds the same and the trigger is still enabled, and otherwise removes its shadows first.
 
 mod obstacle;
 mod phases;
 mod shadow;
+mod watch;
 
 use std::collections::BTreeMap;
 
@@ -29,19 +31,26 @@ use super::report;
 use super::scratch::Target;
 use super::step::{Phase, Step};
 use super::wanted::Wanted;
+use crate::dump::ask;
 use crate::dump::item::{Catalog, Item, Kind};
 use crate::words::{Words, bare};
 use phases::Phases;
 use shadow::Table;
+pub use watch::Watch;
 
-/// The beginning of the name of a shadow.
+/// The beginning of the name of a shadow. The server knows it too, and [`TRIGGER`].
 const SHADOW: &str = "ndb_new_";
 /// The beginning of the names of the function, and of the checks, indexes and sequences on shadows.
 const PART: &str = "ndb_fill_";
 /// The trigger. Triggers fire in the order of their names, and it must see what the others have assigned.
 const TRIGGER: &str = "\"~ndb_fill\"";
-/// The beginning of the statement that gives the trigger's function to the owner of the table.
+/// The beginning of the statement that gives the trigger's function to the owner of the table, and to nobody else.
 pub const OWNER_BLOCK: &str = "DO 'BEGIN /* the owner of the table */ ";
+/// The beginning of the statement that keeps the switch from running after the trigger was disabled.
+pub const GUARD_BLOCK: &str = "DO 'BEGIN /* the state of the trigger */ ";
+/// The tables and partitions whose trigger may have missed a write.
+const DISABLED: &str =
+    "SELECT tgrelid::regclass FROM pg_trigger WHERE tgname = '~ndb_fill' AND tgenabled <> 'A'";
 
 type Transactions = Vec<Vec<Step>>;
 
@@ -132,7 +141,9 @@ impl<'a> Start<'a> {
             Ok(shadowed) => shadowed,
             Err(error) => return Ok(Err(refused(&error.to_string()))),
         };
-        Ok(Phases::new(table, &shadowed))
+        let disabled = ask(&self.target.client, DISABLED).await?;
+        let is_stale = disabled.iter().any(|own| table.has(own.text(0)));
+        Ok(Phases::new(table, &shadowed, is_stale))
     }
 
     /// Rehearses the plan in which these tables are changed by backfills.

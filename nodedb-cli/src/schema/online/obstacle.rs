@@ -7,7 +7,7 @@ use anyhow::Result;
 use tokio_postgres::Client;
 
 use super::shadow::{Shadow, Table};
-use super::{PART, TRIGGER};
+use super::{PART, TRIGGER, is_unfinished};
 use crate::backfill::key::Key;
 use crate::dump::item::{Catalog, Item, Kind};
 use crate::dump::{ask, literal};
@@ -18,6 +18,8 @@ use crate::words::{Words, bare, identifiers, qualifier};
 const ENGINES: [&str; 4] = ["document", "kv", "timeseries", "array"];
 /// The names of the tables whose rows are in a tablespace.
 const COLD: &str = "SELECT oid::regclass FROM pg_class WHERE reltablespace <> 0 AND relkind = 'r'";
+/// The sync subscriptions and their tables. Only a superuser sees them, and no other role can add a column to such a table.
+const SUBSCRIBED: &str = "SELECT name, tables FROM ndb_subscriptions";
 /// For a table: its owner, whether row policies apply to it, and a publication.
 const OF_TABLE: &str = "SELECT quote_ident(r.rolname), \
     c.relrowsecurity AND c.relforcerowsecurity AND NOT (r.rolsuper OR r.rolbypassrls), \
@@ -48,6 +50,22 @@ pub fn in_schema(table: &Table<'_>) -> Option<String> {
     if has_new_column && protections(table, current) != protections(table, table.wanted) {
         return Some(format!(
             "the new columns would be open to the old privileges, policies or triggers of {name}; change these first"
+        ));
+    }
+    let names = |of: &str| {
+        let columns = current
+            .of_kind(Kind::Column)
+            .filter(|own| own.table() == of);
+        Vec::from_iter(columns.map(|own| &own.name))
+    };
+    if table.shadows.iter().any(|own| own.old().is_some())
+        && let Some(partition) = table
+            .parts()
+            .find(|own| own.kind == Kind::Table && names(&own.key) != names(name))
+    {
+        return Some(format!(
+            "partition {} has its own order of columns",
+            partition.key
         ));
     }
     let mut routines = current.of_kind(Kind::Routine);
@@ -113,6 +131,12 @@ fn of_part(item: &Item) -> Option<String> {
 /// The reason against one shadow.
 fn of_column(table: &Table<'_>, shadow: &Shadow<'_>) -> Option<String> {
     let (column, wanted) = (shadow.column, table.wanted);
+    let namesake = table
+        .current
+        .get(&format!("{}.{}", table.name, shadow.name));
+    if let Some(taken) = namesake.filter(|own| !is_unfinished(own, table.current)) {
+        return Some(format!("{} has the name of a shadow column", taken.key));
+    }
     let has = |what| {
         table
             .schemas()
@@ -184,6 +208,23 @@ pub async fn in_database(
         .find(|own| table.has(own.text(0)))
     {
         return Ok(Err(format!("{} is a cold table", cold.text(0))));
+    }
+    for subscription in ask(real, SUBSCRIBED).await? {
+        // The list has names without quotes, and without the schema `public`.
+        let listed = format!(", {}, ", subscription.text(1));
+        let is_listed = |own: &Item| match (bare(qualifier(&own.key)), bare(&own.key)) {
+            (schema, name) if schema == "public" => listed.contains(&format!(", {name}, ")),
+            (schema, name) => listed.contains(&format!(", {schema}.{name}, ")),
+        };
+        if table
+            .parts()
+            .any(|own| own.kind == Kind::Table && is_listed(own))
+        {
+            return Ok(Err(format!(
+                "subscription {} would send the new columns to its server",
+                subscription.text(0)
+            )));
+        }
     }
     let rows = ask(copy, &format!("{OF_TABLE}{}::regclass", literal(name))).await?;
     Ok(match rows.first() {

@@ -6,7 +6,8 @@ use sha2::{Digest, Sha256};
 use super::obstacle;
 use super::shadow::{Shadow, Source, Table};
 use super::{
-    OWNER_BLOCK, PART, TRIGGER, Transactions, is_unfinished, outline, refused, trigger_of,
+    GUARD_BLOCK, OWNER_BLOCK, PART, TRIGGER, Transactions, is_unfinished, outline, refused,
+    trigger_of,
 };
 use crate::dump::item::{Catalog, Item, Kind};
 use crate::dump::literal;
@@ -41,6 +42,8 @@ pub struct Phases<'a> {
     needed: Vec<&'a Item>,
     /// The name of the trigger's function, without its schema. The names of checks and indexes begin with it.
     id: String,
+    /// Whether an interrupted plan has left these shadows, and its trigger has kept them in step.
+    is_continued: bool,
 }
 
 /// The new items of `table.wanted` that `text` needs. Fails with the reason if one of them exists, but must change.
@@ -81,8 +84,9 @@ fn needed_by<'a>(table: &Table<'a>, mut text: String) -> Result<Vec<&'a Item>, S
 }
 
 impl<'a> Phases<'a> {
-    /// `shadowed` is the wanted schema, in which the columns have the names of their shadows. Fails with an obstacle.
-    pub fn new(table: Table<'a>, shadowed: &Catalog) -> Result<Phases<'a>, String> {
+    /// `shadowed` is the wanted schema, in which the columns have the names of their shadows. `is_stale`: the trigger of an
+    /// interrupted plan was disabled. Fails with an obstacle.
+    pub fn new(table: Table<'a>, shadowed: &Catalog, is_stale: bool) -> Result<Phases<'a>, String> {
         let rule = |wanted: &'a Item| {
             let shadowed = shadowed
                 .get(&wanted.key)
@@ -128,9 +132,12 @@ impl<'a> Phases<'a> {
                 .iter()
                 .map(|byte| format!("{byte:02x}")),
         );
+        let id = format!("{PART}{}", digits.concat());
+        let trigger = trigger_of(table.name, table.current);
         Ok(Phases {
+            is_continued: !is_stale && trigger.is_some_and(|own| own.sql.contains(&id)),
             needed: needed_by(&table, text)?,
-            id: format!("{PART}{}", digits.concat()),
+            id,
             table,
             rules,
         })
@@ -196,7 +203,7 @@ impl<'a> Phases<'a> {
     fn add(&self, owner: &str, done: &[Step]) -> Vec<Step> {
         let (name, [current, wanted]) = (self.table.name, self.table.schemas());
         let mut steps = Vec::new();
-        if let Some(trigger) = trigger_of(name, current).filter(|own| !own.sql.contains(&self.id)) {
+        if let Some(trigger) = trigger_of(name, current).filter(|_| !self.is_continued) {
             let mut words = Words::printed(&trigger.sql);
             let function = words.through("FUNCTION").and_then(|_| words.name());
             let columns = current.of_kind(Kind::Column);
@@ -219,7 +226,13 @@ impl<'a> Phases<'a> {
                 words.name();
                 definition = words.rest();
             }
-            let action = format!("ADD COLUMN IF NOT EXISTS {} {definition}", shadow.name);
+            // The values in any other column of this name cannot be trusted.
+            let unless = if self.is_continued {
+                "IF NOT EXISTS "
+            } else {
+                ""
+            };
+            let action = format!("ADD COLUMN {unless}{} {definition}", shadow.name);
             let mut step = self.altering(Phase::Add, &action);
             // Its counts are those of the step that it replaces, and later counts see the shadow as filled.
             let mut value = shadow.column.name.clone();
@@ -231,6 +244,7 @@ impl<'a> Phases<'a> {
             step.assignment = Some((shadow.name.clone(), value));
             steps.push(step);
             let owned = current.property("OWNED BY", &self.counter(shadow));
+            let owned = owned.filter(|_| self.is_continued);
             if let Source::Identity { options, .. } = shadow.source
                 && owned.is_none_or(|own| own.body != format!("{name}.{}", shadow.name))
             {
@@ -287,9 +301,14 @@ impl<'a> Phases<'a> {
         all.extend(is_definer.then(|| format!("REVOKE ALL ON FUNCTION {function}() FROM PUBLIC")));
         // A saved plan may meet a table of another owner, whose code must not run as the role of the plan (S3).
         let [function, table] = [function.as_str(), table].map(literal);
+        // Default privileges may have let other roles use the function, in triggers of their own tables (S3).
         let block = literal(&format!(
             "EXECUTE format('ALTER FUNCTION %s() OWNER TO %I', {function}, \
-             (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = {table}::regclass)); END"
+             (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = {table}::regclass)); \
+             DECLARE holder name; BEGIN FOR holder IN SELECT DISTINCT pg_get_userbyid(a.grantee) \
+             FROM pg_proc p CROSS JOIN aclexplode(p.proacl) a \
+             WHERE p.oid = ({function} || '()')::regprocedure AND a.grantee NOT IN (0, p.proowner) \
+             LOOP EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM %I', {function}, holder); END LOOP; END; END"
         ));
         all.push(format!("{OWNER_BLOCK}{}", &block[1..]));
         all.into_iter()
@@ -357,9 +376,8 @@ impl<'a> Phases<'a> {
                 .altering(Phase::Validate, &format!("VALIDATE CONSTRAINT {name}"))
                 .slow()
         };
-        let add = exists
-            .is_none()
-            .then(|| self.altering(Phase::Validate, &add));
+        let add =
+            (exists.is_none() || !self.is_continued).then(|| self.altering(Phase::Validate, &add));
         add.into_iter()
             .chain([validate])
             .map(|step| vec![step])
@@ -409,7 +427,7 @@ impl<'a> Phases<'a> {
         };
         // `IF NOT EXISTS` would also accept an index that another role has given this name.
         let built = self.table.current.get(&self.qualified(name));
-        let is_missing = built.is_none_or(|own| own.table() != table);
+        let is_missing = !self.is_continued || built.is_none_or(|own| own.table() != table);
         (
             Vec::from_iter(is_missing.then(|| vec![build])),
             self.step(Phase::Switch, rename),
@@ -423,7 +441,13 @@ impl<'a> Phases<'a> {
             |sql| self.step(Phase::Switch, sql),
             |action: String| self.altering(Phase::Switch, &action),
         );
+        let function = literal(&format!("{}()", self.qualified(&self.id)));
+        let guard = literal(&format!(
+            "IF EXISTS (SELECT FROM pg_trigger WHERE tgfoid = {function}::regprocedure AND tgenabled <> 'A') \
+             THEN RAISE 'trigger {TRIGGER} was disabled, so the new columns may lack writes'; END IF; END"
+        ));
         let mut first = vec![
+            step(format!("{GUARD_BLOCK}{}", &guard[1..])),
             step(format!("DROP TRIGGER {TRIGGER} ON {table}")),
             step(format!("DROP FUNCTION {}()", self.qualified(&self.id))),
         ];

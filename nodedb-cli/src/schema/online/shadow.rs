@@ -73,8 +73,10 @@ impl Shadow<'_> {
         };
         let (name, to) = (&self.name, type_of(self.column));
         // Comparing the values also finds a row that was written while the trigger was disabled.
+        // Without a conversion, the settings affect both texts alike.
+        let is_copy = type_of(old) == to;
         Some(
-            if has_stable_text(to, schemas[1]) && !self.depends_on_settings(schemas) {
+            if is_copy || has_stable_text(to, schemas[1]) && !self.depends_on_settings(schemas) {
                 let casts = if casts.is_empty() {
                     &format!("::{to}")
                 } else {
