@@ -537,8 +537,10 @@ impl Binder<'_> {
             .map(|row| {
                 let mut values = Vec::with_capacity(row.content.len());
                 for e in &row.content {
+                    let is_field = matches!(fields.get(values.len()), Some(Some(_)));
                     match (self.expanded_item(e)?, targets.get(values.len())) {
                         (Some(fields), _) => values.extend(fields.into_iter().map(|(_, e)| e)),
+                        (None, _) if is_field && is_default(e) => values.push(document::absent()),
                         (None, Some(at)) => {
                             values.push(sequence::inserted_value(self, e, collection, *at)?)
                         }
@@ -568,19 +570,6 @@ impl Binder<'_> {
         Ok(Source::Rows(rows))
     }
 
-    fn value_or_default(
-        &mut self,
-        e: &ast::Expr,
-        collection: &Collection,
-        target: usize,
-    ) -> Result<Expr> {
-        if is_default(e) {
-            define::default_of(self, collection, target)
-        } else {
-            self.expr(e)
-        }
-    }
-
     fn full_row(
         &mut self,
         collection: &Collection,
@@ -592,6 +581,7 @@ impl Binder<'_> {
         let (document, mut whole, mut named) = (collection.document(), None, Vec::new());
         for (at, (e, target)) in row.into_iter().zip(targets.columns).enumerate() {
             match targets.fields.get(at) {
+                Some(Some(_)) if document::is_absent(&e) => {}
                 Some(Some(name)) => named.push((name.clone(), e)),
                 _ if document == Some(*target) => {
                     whole = Some(self.assigned(collection, *target, e)?);
@@ -809,7 +799,11 @@ impl Binder<'_> {
                 return Err(self.at(failure, span));
             }
             sequence::check_updatable(self, value, collection, target)?;
-            let e = self.value_or_default(value, collection, target)?;
+            let e = if is_default(value) {
+                define::default_of(self, collection, target)?
+            } else {
+                self.expr(value)?
+            };
             let e = self
                 .assigned(collection, target, e)
                 .and_then(|e| document::whole_document(self, collection, target, e))

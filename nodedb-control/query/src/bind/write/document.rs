@@ -24,6 +24,21 @@ fn text(value: &str) -> Expr {
     Expr::Constant(Value::Text(value.to_owned()), DataType::Text(None))
 }
 
+/// Returns the value of `DEFAULT` for a field in `VALUES`, which leaves the field out. It is a `CASE` without branches,
+/// because no statement can write that. Where it is evaluated all the same, it is NULL.
+pub(super) fn absent() -> Expr {
+    Expr::Case {
+        branches: Vec::new(),
+        otherwise: Box::new(Expr::Constant(Value::Null, DataType::Text(None))),
+        data_type: DataType::Text(None),
+    }
+}
+
+/// Whether a value comes from [`absent`].
+pub(super) fn is_absent(value: &Expr) -> bool {
+    matches!(value, Expr::Case { branches, .. } if branches.is_empty())
+}
+
 /// Returns the expected type of each value of an `INSERT`. A literal for a document field is read as text.
 pub(super) fn types_into(
     collection: &Collection,
