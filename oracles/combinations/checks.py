@@ -311,6 +311,7 @@ CHECKS = [
     # The next checks write rows, copy the database, or add what a cold table cannot have.
     Check(cold.move_all_back),
     Check(consumers.check),
+    Check(peers.drop),
     Check(end_users.check),
     Check(topics.same_from_topic),
     Check(topics.same_from_snapshot),

@@ -27,6 +27,11 @@ def create(round_):
         node.must("""ALTER PEER "a peer" ADD TABLE vault.shared""")
 
 
+def drop(round_):
+    """A database with a peer cannot be a template."""
+    round_.node.connection.must('DROP PEER IF EXISTS "a peer"; DROP TABLE IF EXISTS vault.shared')
+
+
 def share(round_):
     shared = []
     for table in round_.schema.tables:
