@@ -196,9 +196,10 @@ scenario("a fork is created, renewed, reset and dropped", async (tab) => {
 
 scenario("a peer is created, shows its rows and a conflict, and is disabled and dropped", async (tab) => {
   const { visit, click, see, field } = tab;
-  const table = `CREATE TABLE "Shared" (id INT PRIMARY KEY, body TEXT) WITH (sync = 'peers'); INSERT INTO "Shared" VALUES`;
-  await node.sql("CREATE DATABASE laptop", `${table} (1, 'earlier')`);
-  execFileSync("psql", [`postgres://nodedb@${node.pg}/laptop`, "-qc", `${table} (1, 'later')`]);
+  const table = `CREATE TABLE "Shared" (id INT PRIMARY KEY, body TEXT) WITH (sync = 'peers')`;
+  await node.sql("CREATE DATABASE laptop", table, `INSERT INTO "Shared" VALUES (1, 'earlier')`);
+  const later = `${table}; INSERT INTO "Shared" VALUES (1, 'later')`;
+  execFileSync("psql", [`postgres://nodedb@${node.pg}/laptop`, "-qc", later]);
   await visit("server?tab=Peers");
   await see("There are no peers");
   await click("Show the key");

@@ -458,5 +458,5 @@ async fn schema_files_leave_the_peers_of_a_node_alone() {
     assert!(is_good, "{said}");
     let peer = "CREATE PEER q CONNECTION 'http://localhost:1'";
     let (is_good, said) = check(&format!("{NOTES}; {peer}"));
-    assert!(!is_good && said.contains("PEER"), "{said}");
+    assert!(is_good && said.contains("skipped"), "{said}");
 }

@@ -356,15 +356,16 @@ async fn a_plan_evaluates_defaults_as_the_owner_of_the_table() {
         said
     };
     succeeds(&["dump", "--schema-only", "schema.sql"]);
-    for is_saved in [false, true] {
+    let ways: [&[&str]; 2] = [&[], &["--no-backfill"]];
+    for (way, is_saved) in ways.into_iter().flat_map(|own| [(own, false), (own, true)]) {
         let dropping = "ALTER TABLE t DROP a, DROP b, DROP n";
         client.batch_execute(dropping).await.expect(dropping);
         if is_saved {
-            let plan = succeeds(&["schema", "plan"]);
+            let plan = succeeds(&[&["schema", "plan"], way].concat());
             std::fs::write(folder.path().join("1.sql"), plan).expect("a file");
             succeeds(&["load", "1.sql"]);
         } else {
-            succeeds(&["schema", "apply"]);
+            succeeds(&[&["schema", "apply"], way].concat());
         }
         assert_eq!(
             texts(&client, "SELECT a, b, n FROM t").await,

@@ -218,6 +218,15 @@ impl<'a> Phases<'a> {
                 ..Step::new(item.sql.clone(), verdict)
             });
         }
+        // The sequence of a serial column would get the table's owner only at the switch, but the fill runs as that role.
+        let is_serial = |item: &&&Item| {
+            let column = wanted.property("OWNED BY", &item.key);
+            column.is_some_and(|own| qualifier(&own.body) == name)
+        };
+        for sequence in self.needed.iter().filter(is_serial) {
+            let sql = format!("ALTER SEQUENCE {} OWNER TO {owner}", sequence.name);
+            steps.push(self.step(Phase::Add, sql));
+        }
         for shadow in &self.table.shadows {
             let mut definition = shadow.column.body.as_str();
             if let Source::Definition = shadow.source {
