@@ -106,9 +106,6 @@ def agrees(request, found, wanted):
     if "code" not in wanted:
         arrange = (lambda value: value) if request.is_ordered else unordered
         own = {"status": found.get("status"), "data": arrange(found.get("data")), "count": found.get("count")}
-        # A known difference: a merge through a view takes a row that the view has hidden for a new one.
-        if not request.status and request.table.view and own["status"] == 201:
-            wanted = wanted | {"status": 201}
         return not found["error"] and own == wanted | {"data": arrange(wanted["data"])}
     if not found["error"]:
         return False

@@ -142,17 +142,16 @@ impl Target {
         rel
     }
 
-    /// Returns the conditions of the views that have `security_barrier` or lie below such a view, starting with the
-    /// innermost. The expressions of an upsert must not see a row that fails one of them.
+    /// Returns the conditions of all views, starting with the innermost. An upsert must not change a row that fails one of
+    /// them, and its expressions must not see such a row.
     pub fn barrier_conditions(&self) -> Vec<(Violation, Expr)> {
-        let guarded = self.views.iter().skip_while(|level| !level.is_barrier);
         let condition = |level: &Level| {
             Some((
                 Violation::Barrier(level.view.name.clone()),
                 level.condition.clone()?,
             ))
         };
-        let mut all: Vec<_> = guarded.filter_map(condition).collect();
+        let mut all: Vec<_> = self.views.iter().filter_map(condition).collect();
         all.reverse();
         all
     }
