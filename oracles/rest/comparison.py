@@ -21,7 +21,7 @@ FOLDER = Path(__file__).parent
 ROUND_SIZE = 100
 # After the wanted number of requests, so many are drawn at most in search of the missing features.
 TRIES_MAX = 50_000
-STATUSES = {"23503": 409, "23505": 409, "42501": 403, "42883": 404, "21000": 500}
+STATUSES = {"23503": 409, "23505": 409, "42501": 403, "42883": 404, "21000": 500, "55000": 500}
 CONTENTS = "SELECT " + ", ".join(
     f"(SELECT json_agg(t ORDER BY {listed(table.key)})::text FROM {table.sql} t)" for table in TABLES if not table.view
 )
