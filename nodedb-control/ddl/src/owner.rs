@@ -254,7 +254,7 @@ pub(super) async fn reassign(
     ddl.keep_role(to, stop).await?;
     for (object, access) in all_objects(&catalog) {
         if access.owner == from {
-            if let Object::Schema(_) = object {
+            if let Object::Schema(_) | Object::Database(_) = object {
                 may_own(ddl, &object, &who, to)?;
             }
             let give = |access: &mut Access| {

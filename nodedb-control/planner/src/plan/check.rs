@@ -40,7 +40,7 @@ pub enum Violation {
     Hidden,
     /// The row violates the `WITH CHECK OPTION` of this view.
     View(RelationName),
-    /// An upsert conflicts with a row that this view with `security_barrier` hides.
+    /// An upsert conflicts with a row that this view hides.
     Barrier(RelationName),
 }
 

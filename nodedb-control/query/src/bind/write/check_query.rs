@@ -56,7 +56,7 @@ impl Conditions {
             .push((Checked::Conflicting, Violation::Hidden, allowed));
     }
 
-    /// Makes a query check the conditions of barrier views on the existing rows that an upsert changes. Call it after
+    /// Makes a query check the conditions of views on the existing rows that an upsert changes. Call it after
     /// [`Conditions::add_allowed`], because each condition may only see the rows that have passed the earlier ones.
     pub fn add_barriers(&mut self, barriers: Vec<(Violation, Expr)>) -> Result<()> {
         for (violation, e) in barriers {
@@ -68,7 +68,7 @@ impl Conditions {
                     .any(|(rows, ..)| *rows == Checked::Conflicting)
             {
                 return Err(Failure::unsupported(
-                    "ON CONFLICT DO UPDATE through a security barrier with a subquery over rows that are hidden already",
+                    "ON CONFLICT DO UPDATE through a view that has a subquery, if a policy or another view hides rows too",
                 ));
             }
             self.0.push((Checked::Conflicting, violation, e));
