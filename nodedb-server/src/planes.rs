@@ -303,6 +303,7 @@ impl Planes {
             directory: source.database
                 ^ crate::data_dir::birth(&self.data_dir.path.join("manifest"))?,
             history: id.0,
+            run: random_word()?,
         };
         let _ = node.sync.origin.set(origin);
         if self.data_dir.manifest.restored {

@@ -12,16 +12,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Stamp, Vector, WRITERS_MAX, Writer, sum_max};
+use super::tallies::{self, check_writers, node_of};
+use super::{Stamp, Tally, Vector, Writer, sum_max};
 use crate::Error;
 
 /// Times and lives from a peer may exceed the clock by this much. The limit grows with the clock, so a write that follows
 /// the largest accepted time is accepted too.
 const AHEAD_MAX: u64 = 1 << 62;
-
-/// The time of a writer's last addition to a counter, and the sum of all its additions.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub struct Tally(pub u64, pub i128);
 
 /// A column's value without its stamps.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -65,11 +62,7 @@ impl Counter {
         if other.rank() > self.rank() {
             (self.base, self.since) = (other.base, other.since);
         }
-        for (writer, theirs) in &other.tallies {
-            let own = self.tallies.entry(*writer).or_insert(*theirs);
-            *own = (*own).max(*theirs);
-        }
-        check_writers(&self.tallies)
+        tallies::merge(&mut self.tallies, &other.tallies)
     }
 }
 
@@ -154,15 +147,6 @@ pub struct Row {
     pub cells: Vec<Cell>,
 }
 
-/// Fails with 54000 if a counter has too many writers.
-pub(super) fn check_writers(tallies: &BTreeMap<Writer, Tally>) -> Result<(), Error> {
-    if tallies.len() > WRITERS_MAX {
-        let message = format!("at most {WRITERS_MAX} peers can add to a counter of one row");
-        return Err(Error::new("54000", message));
-    }
-    Ok(())
-}
-
 impl Row {
     pub fn exists(&self) -> bool {
         self.life % 2 == 1
@@ -181,7 +165,7 @@ impl Row {
                 let is_tally = |tally: &Tally| {
                     (1..=self.time_us).contains(&tally.0) && is_within(tally.1, sum_max(value_max))
                 };
-                own.tallies.len() <= WRITERS_MAX
+                check_writers(&own.tallies).is_ok()
                     && match own.since {
                         Some(_) => own.base.is_some(),
                         None => own.tallies.is_empty(),
@@ -237,7 +221,10 @@ impl Row {
         let loss = |(at, cell): (usize, &Cell)| {
             let stamp = match cell {
                 Cell::Value(stamp, text, _) => text.as_ref().and(Some(*stamp)).filter(is_unseen),
-                Cell::Counter(counter) => counter.stamps().filter(is_unseen).max(),
+                Cell::Counter(counter) => (counter.stamps().filter(is_unseen))
+                    // A deletion that has seen a compacted sum has seen the additions in it.
+                    .filter(|own| is_unseen(&Stamp(own.0, node_of(own.1))))
+                    .max(),
             };
             stamp.map(|stamp| Loss {
                 cell: at,

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::row::check_writers;
-use super::{Cell, Counter, Plain, Row, Stamp, Tally, Vector, Writer, sum_max};
+use super::{Cell, Counter, Plain, Row, Stamp, Tally, Vector, Writer, sum_max, tallies};
 use crate::{Error, Op};
 
 /// The position of a column, which stays when the column is renamed.
@@ -237,15 +236,9 @@ impl Stamps {
             };
             self.forget_writes(&[addition.field]);
             let first = || (since, BTreeMap::new());
-            let (_, tallies) = self.tallies.entry(addition.field).or_insert_with(first);
-            let own = tallies.entry(write.writer).or_default();
-            *own = Tally(time_us, own.1.saturating_add(addition.amount));
-            let max = sum_max(addition.value_max);
-            if !(-max..=max).contains(&own.1) {
-                let message = "the additions of this node to a counter are out of range";
-                return Err(Error::new("22003", message));
-            }
-            check_writers(tallies)?;
+            let (_, sums) = self.tallies.entry(addition.field).or_insert_with(first);
+            let (added, max) = (Tally(time_us, addition.amount), sum_max(addition.value_max));
+            tallies::add(sums, write.writer, added, max)?;
         }
         Ok(())
     }

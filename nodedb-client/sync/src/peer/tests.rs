@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 
+use super::tallies::RUNS_KEPT;
 use super::*;
 use crate::Op;
 
@@ -15,6 +16,8 @@ const COUNTERS: [Option<i128>; 3] = [None, None, Some(VALUE_MAX)];
 #[derive(Clone, Debug, Default)]
 struct Node {
     writer: Writer,
+    /// The number of its restarts.
+    run: u64,
     values: Option<Vec<Plain>>,
     stamps: Stamps,
 }
@@ -40,6 +43,13 @@ impl Node {
         Node {
             values: Some(vec![text(value), text(value), Plain::Count(Some(count))]),
             ..Node::new(writer)
+        }
+    }
+
+    fn id(&self) -> Writer {
+        match self.run {
+            0 => self.writer,
+            run => writer_id(self.writer, run << 40),
         }
     }
 
@@ -82,7 +92,7 @@ impl Node {
         };
         let write = Write {
             op,
-            writer: self.writer,
+            writer: self.id(),
             fields: fields.to_vec(),
             additions: Vec::from_iter((amount != 0).then_some(addition)),
             key: key(),
@@ -253,6 +263,67 @@ proptest! {
             _ => 0,
         };
         prop_assert_eq!(nodes[0].count().unwrap_or(0), history.iter().map(amount).sum::<i128>());
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_sums_of_restarted_peers_stay_exact_and_few(
+        steps in prop::collection::vec((0..3_usize, 0..12_usize, 1..9_i128), 0..300),
+        picks in any::<[prop::sample::Index; 3]>(),
+    ) {
+        let mut nodes = Vec::from_iter((1..=3).map(|writer| Node { run: 1, ..Node::with(writer, 0, 0) }));
+        let (mut states, mut sum) = (vec![nodes[0].row()], 0);
+        for (at, step, amount) in steps {
+            match step {
+                from @ 0..3 => {
+                    let theirs = nodes[from].row();
+                    nodes[at].pull(&theirs);
+                }
+                _ => {
+                    nodes[at].run += u64::from(step > 4);
+                    nodes[at].write(0, 1, amount, 1);
+                    sum += amount;
+                }
+            }
+            states.push(nodes[at].row());
+        }
+        exchange(&mut nodes);
+        prop_assert_eq!(nodes[0].count(), Some(sum));
+        let row = nodes[0].row();
+        prop_assert!(matches!(&row.cells[2], Cell::Counter(own) if own.tallies.len() <= 3 * (RUNS_KEPT + 1)));
+        let [a, b, c] = picks.map(|pick| pick.get(&states));
+        prop_assert_eq!(&merged(a, &row), &row);
+        prop_assert_eq!(merged(a, b), merged(b, a));
+        prop_assert_eq!(merged(&merged(a, b), c), merged(a, &merged(b, c)));
+    }
+}
+
+#[test]
+fn a_peer_that_is_rolled_back_loses_no_addition() {
+    let add_in_runs = |node: &mut Node, first: u64, count: usize| {
+        for run in (first..).take(count) {
+            node.run = run;
+            node.write(0, 1, 1, run);
+        }
+    };
+    for before in [1, RUNS_KEPT, 40] {
+        for lost in [0, 1, RUNS_KEPT, 40] {
+            for after in 1..RUNS_KEPT {
+                let (mut node, mut other) = (Node::with(1, 1, 0), Node::with(2, 1, 0));
+                add_in_runs(&mut node, 1, before);
+                // The snapshot is taken in the middle of a run.
+                let mut copy = node.clone();
+                node.write(0, 1, 1000, 99);
+                add_in_runs(&mut node, 100, lost);
+                other.pull(&node.row());
+                add_in_runs(&mut copy, 200, after);
+                copy.pull(&other.row());
+                assert_eq!(copy.count(), Some((1000 + before + lost + after) as i128));
+            }
+        }
     }
 }
 

@@ -44,6 +44,8 @@ pub struct Origin {
     pub directory: u64,
     /// The id of the present history. Each start and each promotion gives a new one.
     pub history: u64,
+    /// A random number, drawn each time that the node begins to accept writes.
+    pub run: u64,
 }
 
 /// What the view `ndb_peers` shows of a peer's task and of the pulls that the peer has made.

@@ -10,7 +10,7 @@ use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::plan::OnConflict;
 use nodedb_planner::plan::Watched;
 use nodedb_sync::Op;
-use nodedb_sync::peer::{Addition, Write, Writer};
+use nodedb_sync::peer::{Addition, Write, Writer, writer_id};
 use nodedb_types::{Collection, CommitTs, Failure, Result, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -28,20 +28,17 @@ use nodedb_dispatch::route::into_requests;
 ///
 /// Peers keep only the latest sum of each writer. So the id must change whenever this node may have lost its sums: in a
 /// restored or copied database, after commits were undone, in a table that is created or shared again, and in a counter
-/// whose column is added again.
+/// whose column is added again. A rollback of the disk cannot be detected, so a part of the id changes at each start.
 pub(super) fn writer(worker: &Worker, table: &Collection) -> Writer {
-    let mut parts = vec![
-        worker.node.sync.origin().directory,
-        worker.database().0.into(),
-    ];
+    let origin = worker.node.sync.origin();
+    let mut parts = vec![origin.directory, worker.database().0.into()];
     parts.extend(worker.node.lineage.last_undone().map(|own| own.resumed.0));
     if let Some(own) = &table.properties.synced {
         parts.push(own.epoch);
         parts.extend(own.counters.iter().map(|at| *at as u64));
     }
-    xxh3_64(&Vec::from_iter(
-        parts.into_iter().flat_map(u64::to_le_bytes),
-    ))
+    let bytes = Vec::from_iter(parts.into_iter().flat_map(u64::to_le_bytes));
+    writer_id(xxh3_64(&bytes), origin.run)
 }
 
 /// Describes a local write for the peers. `columns` are the shared columns that have a new value in `row`. Returns `None`
