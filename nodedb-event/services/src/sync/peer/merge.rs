@@ -10,6 +10,8 @@
 //!
 //! The merge never makes a client lose a deadlock by waiting long. It rolls back and begins again. If that keeps happening,
 //! it locks the tables instead.
+//!
+//! If a table cannot store one of its rows, the merge begins again without that table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -28,7 +30,7 @@ use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{StatementContext, changed_meanwhile};
 use nodedb_transaction::write::{self, WholeStatement};
 use nodedb_types::limits::PEER_LOCK_WAIT_MS;
-use nodedb_types::{Collection, Failure, Result, SqlState, Value, key};
+use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, key};
 
 use super::outcome::{Incoming, Outcome};
 use super::table::{Compared, Stored};
@@ -60,11 +62,17 @@ pub(super) struct Received<'a> {
     pub lines: &'a [u8],
 }
 
+/// The tables whose rows are not merged, each with the reason.
+pub(super) type Skipped = BTreeMap<CollectionId, Failure>;
+
 /// Merges the rows, and returns how many have changed anything. `is_current` says whether the peer and its tables still
 /// have the definitions with which the rows were pulled. If not, it fails with 40001.
+///
+/// It leaves out the tables in `skipped`, and adds those that cannot store a row.
 pub(super) async fn merge(
     worker: &Rc<Worker>,
     received: &Received<'_>,
+    skipped: &mut Skipped,
     is_current: &dyn Fn() -> bool,
 ) -> Result<u64> {
     let (turn, mut attempt) = (worker.node.sync.merge_turn(worker.database()), 1);
@@ -74,9 +82,12 @@ pub(super) async fn merge(
         let mut session = node_session(worker)?;
         session.set("statement_timeout", Some(STATEMENT_TIMEOUT), false)?;
         let locks_tables = attempt % TABLE_LOCK_EVERY == 0;
+        let mut failed_table = None;
         let failure = match Box::pin(run(
             &mut session,
             received,
+            skipped,
+            &mut failed_table,
             locks_tables,
             page_rows,
             is_current,
@@ -98,6 +109,10 @@ pub(super) async fn merge(
             failure.code(),
             DeadlockDetected | LockNotAvailable | SerializationFailure
         );
+        if let Some(table) = failed_table.filter(|_| !is_transient && is_current()) {
+            skipped.insert(table, failure);
+            continue;
+        }
         if !is_transient || attempt == ATTEMPTS_MAX || !is_current() {
             return Err(failure);
         }
@@ -110,9 +125,12 @@ pub(super) async fn merge(
     }
 }
 
+/// Makes one attempt, up to the commit. Sets `failed_table` if it fails in the rows of a table.
 async fn run(
     session: &mut Session,
     received: &Received<'_>,
+    skipped: &Skipped,
+    failed_table: &mut Option<CollectionId>,
     locks_tables: bool,
     page_rows: usize,
     is_current: &dyn Fn() -> bool,
@@ -127,7 +145,10 @@ async fn run(
     let context = next_command(session);
     let command = context.require_command()?;
     command.transaction.deferred.replay.is_pull.set(true);
-    for (compared, _) in received.tables.iter().filter(|(_, rows)| *rows > 0) {
+    for (compared, rows) in &received.tables {
+        if *rows == 0 || skipped.contains_key(&compared.table.id) {
+            continue;
+        }
         if locks_tables {
             table::take(&context, command, compared.table.id).await?;
         } else {
@@ -139,6 +160,10 @@ async fn run(
     check_current()?;
     let (mut lines, mut changed) = (received.lines.split(|byte| *byte == b'\n'), 0);
     for (compared, rows) in &received.tables {
+        if skipped.contains_key(&compared.table.id) {
+            lines.by_ref().take(*rows).for_each(drop);
+            continue;
+        }
         let mut left = *rows;
         while left > 0 {
             let (mut page, mut bytes) = (Vec::new(), 0);
@@ -149,7 +174,10 @@ async fn run(
             }
             left -= page.len();
             let merged = Box::pin(merge_page(session, compared, page)).await;
-            changed += merged.map_err(|failure| in_table(&compared.table, failure))?;
+            changed += merged.map_err(|failure| {
+                *failed_table = Some(compared.table.id);
+                in_table(&compared.table, failure)
+            })?;
         }
     }
     check_current().map(|()| changed)

@@ -2,6 +2,9 @@
 //!
 //! A task pulls and merges, one after the other. It stores nothing but the merged rows. So after a restart, or a change of
 //! the peer or of one of its tables, it begins by comparing digests.
+//!
+//! A table that cannot store a row is skipped while the others go on. From time to time the task goes back to the position
+//! before that row, and merges all tables again.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -21,9 +24,9 @@ use nodedb_transaction::shutdown::Stage;
 use nodedb_types::{Collection, CollectionId, Result};
 
 use super::link::Link;
-use super::merge::{Received, merge};
+use super::merge::{Received, Skipped, merge};
 use super::table::{Compared, Line, fields_of, wanted};
-use super::{malformed, node_session};
+use super::{NS_PER_MS, malformed, node_session};
 use crate::sync::subscription::{PAUSE_NS, PULL_WAIT_MS, SECOND_NS, shown};
 
 /// After this time without the reply to a pull that has little to read, the connection counts as lost.
@@ -32,6 +35,8 @@ const POLL_NS_MAX: u64 = 40 * SECOND_NS;
 const COMPARISON_NS_MAX: [u64; 2] = [300 * SECOND_NS, 7_200 * SECOND_NS];
 /// How often the digests are compared anyway. Renaming the label of an enum changes rows without writing them.
 const REFRESH_NS: u64 = 3_600 * SECOND_NS;
+/// The pause before skipped tables are tried again is at least this many times as long as the last attempt.
+const RETRY_COST_FACTOR: u64 = 4;
 /// The most characters that are shown of what a peer says about a table.
 const PROBLEM_CHARS_MAX: usize = 200;
 
@@ -136,6 +141,8 @@ async fn run(context: &JobContext, running: &Running) {
             compared_ns: 0,
             comparison_ns_max: COMPARISON_NS_MAX[0],
             wasted_ns: 0,
+            skipped: Skipped::new(),
+            retry: None,
         };
         let mut pause_ns = PAUSE_NS[0];
         while !context.must_stop() && definition.is_current(worker) {
@@ -163,6 +170,14 @@ async fn run(context: &JobContext, running: &Running) {
     }
 }
 
+/// The next attempt to merge the skipped tables.
+struct Retry {
+    /// The last position up to which all tables are merged. `None` if digests must be compared.
+    position: Option<String>,
+    due_ns: u64,
+    pause_ns: u64,
+}
+
 struct Puller<'a> {
     worker: &'a Rc<Worker>,
     definition: &'a Definition,
@@ -178,6 +193,9 @@ struct Puller<'a> {
     comparison_ns_max: u64,
     /// How long a comparison has taken whose rows could not be merged. The pause is at least as long.
     wasted_ns: u64,
+    skipped: Skipped,
+    /// It is set while any table is skipped.
+    retry: Option<Retry>,
 }
 
 impl Puller<'_> {
@@ -185,6 +203,15 @@ impl Puller<'_> {
     async fn pull(&mut self) -> Result<()> {
         let (worker, definition, runtime) = (self.worker, self.definition, &self.worker.runtime);
         let began_ns = runtime.now_ns();
+        let mut wait_ms = if self.waits { PULL_WAIT_MS } else { 0 };
+        let mut is_due = true;
+        if let Some(retry) = &self.retry {
+            let left_ms = retry.due_ns.saturating_sub(began_ns).div_ceil(NS_PER_MS);
+            (wait_ms, is_due) = (left_ms.min(wait_ms.into()) as u32, left_ms == 0);
+            if is_due && self.position.is_some() {
+                self.position.clone_from(&retry.position);
+            }
+        }
         self.position
             .take_if(|_| began_ns > self.compared_ns + REFRESH_NS);
         let is_first = self.offered.is_empty();
@@ -192,7 +219,7 @@ impl Puller<'_> {
         let mut request = Request {
             database: None,
             position: self.position.clone(),
-            wait_ms: if self.waits { PULL_WAIT_MS } else { 0 },
+            wait_ms,
             tables: definition.tables.iter().map(|own| wanted(own)).collect(),
         };
         if compares {
@@ -211,8 +238,21 @@ impl Puller<'_> {
         };
         let rows =
             (received.tables.iter()).fold(0_u64, |sum, (_, rows)| sum.saturating_add(*rows as u64));
+        let tries_all = is_due || self.position.is_none();
+        let mut skipped = if tries_all {
+            Skipped::new()
+        } else {
+            self.skipped.clone()
+        };
+        // The time that a pull has waited for writes is no work.
+        let worked_from_ns = if compares || wait_ms == 0 {
+            began_ns
+        } else {
+            runtime.now_ns()
+        };
         if position.is_some() && rows > 0 {
-            let merged = merge(worker, &received, &|| definition.is_current(worker)).await;
+            let is_current = || definition.is_current(worker);
+            let merged = merge(worker, &received, &mut skipped, &is_current).await;
             if merged.is_err() && compares {
                 self.wasted_ns = runtime.now_ns() - began_ns;
             }
@@ -227,6 +267,10 @@ impl Puller<'_> {
             if compares || self.position.is_none() {
                 self.compared_ns = began_ns;
             }
+            self.skipped = skipped;
+            if tries_all {
+                self.plan_retry(worked_from_ns);
+            }
             self.show_synced();
         }
         self.position = position;
@@ -235,6 +279,27 @@ impl Puller<'_> {
             runtime.sleep_until(began_ns + PAUSE_NS[0]).await;
         }
         Ok(())
+    }
+
+    /// Schedules the next attempt for the skipped tables, after a pull from `self.position` has tried all tables. The pause
+    /// grows with the duration of that pull, which began at `began_ns`.
+    fn plan_retry(&mut self, began_ns: u64) {
+        let earlier = self.retry.take();
+        let Some(failure) = self.skipped.values().next() else {
+            return;
+        };
+        if earlier.is_none() {
+            // The message may quote a row.
+            let (peer, sqlstate) = (&self.definition.peer.name, failure.sqlstate());
+            tracing::warn!(%peer, sqlstate, "a table cannot store a row of a peer, and is retried");
+        }
+        let pause_ns = earlier.map_or(PAUSE_NS[0], |own| PAUSE_NS[1].min(2 * own.pause_ns));
+        let now_ns = self.worker.runtime.now_ns();
+        self.retry = Some(Retry {
+            position: self.position.clone(),
+            due_ns: now_ns + pause_ns.max(RETRY_COST_FACTOR * (now_ns - began_ns)),
+            pause_ns,
+        });
     }
 
     /// Iterates over the tables that the peer offers, each with its index.
@@ -336,6 +401,9 @@ impl Puller<'_> {
 
     fn show_synced(&self) {
         let problem = |(table, offered): (&Arc<Collection>, &Offered)| {
+            if let Some(failure) = self.skipped.get(&table.id) {
+                return Some(shown(failure));
+            }
             let name = table.name.wanted();
             if let Some(why) = &offered.problem {
                 let why = String::from_iter(why.chars().take(PROBLEM_CHARS_MAX));
