@@ -159,6 +159,9 @@ pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) ->
     if let Object::Subscription(own) = &object {
         Box::pin(subscription::check_deletion(ddl, own)).await?;
     }
+    if kind == Kind::Peer {
+        peer::require_superuser(ddl)?;
+    }
     if let OnDrop::DeleteWithState(state) = rules.on_drop {
         ddl.delete_parts(state, id).await?;
     }

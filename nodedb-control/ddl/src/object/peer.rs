@@ -28,15 +28,21 @@ fn name_of(name: &Ident) -> Result<RelationName> {
     Ok(RelationName::new("", fold(name)?))
 }
 
+/// Fails with 42501 unless the current role is a superuser. Owning a peer gives no rights.
+pub(super) fn require_superuser(ddl: &DdlContext) -> Result<()> {
+    if ddl.who().is_superuser {
+        return Ok(());
+    }
+    let message = "must be superuser to manage peers";
+    Err(Failure::new(SqlState::InsufficientPrivilege, message))
+}
+
 pub(super) async fn run(
     ddl: &DdlContext,
     statement: PeerStatement,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    if !ddl.who().is_superuser {
-        let message = "must be superuser to manage peers";
-        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
-    }
+    require_superuser(ddl)?;
     ddl.require_cluster_version(PEERS_VERSION, "a peer")?;
     let name = name_of(&statement.name)?;
     if let Action::Create(target, tables) = &statement.action {
