@@ -363,6 +363,119 @@ async fn a_copy_of_the_files_is_a_new_writer() {
 }
 
 #[tokio::test]
+async fn a_node_that_is_rolled_back_in_place_loses_no_write() {
+    let folder = Folder::new("peers-rollback");
+    let [a, b] = pair(&folder, NOTES).await;
+    let [data, snapshot] = ["a", "snapshot"].map(|name| folder.path().join(name));
+    let shell = |script: &str| {
+        let mut command = std::process::Command::new("sh");
+        command.args(["-ec", script]).args([&data, &snapshot]);
+        assert!(command.status().expect("sh").success());
+    };
+    a.run("INSERT INTO notes (id, n) VALUES (1, 1)").await;
+    a.server.kill();
+    shell(r#"cp -a "$0" "$1""#);
+    let a = Node::start(&data, 1).await;
+    a.run("UPDATE notes SET a = 'early', n = n + 10").await;
+    b.pull_from(&a, "notes").await;
+    b.wait_for(ROWS, "(1,early,,11)").await;
+    b.run("DROP PEER p").await;
+    a.server.kill();
+    // The manifest keeps its inode and its creation time, as in a snapshot of the disk.
+    shell(
+        r#"mv "$0/manifest" "$1.kept"; cat "$1/manifest" > "$1.kept"; mv "$1.kept" "$1/manifest"; rm -r "$0"; mv "$1" "$0""#,
+    );
+    let a = Node::start(&data, 1).await;
+    a.run("UPDATE notes SET a = 'late', n = n + 100").await;
+    assert_eq!(a.value(ROWS).await, "(1,late,,101)");
+    a.pull_from(&b, "notes").await;
+    a.wait_for(ROWS, "(1,late,,111)").await;
+    let lost = "SELECT max(concat(value, reason)) FROM ndb_sync_conflicts";
+    assert_eq!(a.value(lost).await, r#""early"overwritten"#);
+    b.pull_from(&a, "notes").await;
+    b.wait_for(ROWS, "(1,late,,111)").await;
+}
+
+#[tokio::test]
+async fn a_counter_stays_exact_when_the_sums_of_earlier_runs_are_compacted() {
+    let folder = Folder::new("peers-restarts");
+    let [mut a, b] = pair(&folder, NOTES).await;
+    a.run("INSERT INTO notes (id, n) VALUES (1, 1)").await;
+    for count in 2..=20 {
+        if matches!(count, 5 | 19) {
+            b.pull_from(&a, "notes").await;
+            b.wait_for(ROWS, &a.value(ROWS).await).await;
+            b.run("DROP PEER p").await;
+        }
+        a.server.kill();
+        a = Node::start(&folder.path().join("a"), 1).await;
+        a.run("UPDATE notes SET n = n + 1").await;
+    }
+    b.run("UPDATE notes SET n = n + 100").await;
+    connect(&a, &b, "notes").await;
+    for node in [&a, &b] {
+        node.wait_for(ROWS, "(1,,,120)").await;
+    }
+}
+
+#[tokio::test]
+async fn a_row_that_cannot_be_stored_holds_back_only_its_table() {
+    let folder = Folder::new("peers-skipped");
+    let table = |name: &str| {
+        format!("CREATE TABLE {name} (id int PRIMARY KEY, v int) WITH (sync = 'peers');")
+    };
+    let tables = format!("{} {NOTES}; {}", table("early"), table("late"));
+    let [a, b] = pair(&folder, &tables).await;
+    b.run("ALTER TABLE notes ADD CHECK (a <> 'bad')").await;
+    let insert = |id: u32, text: &str| {
+        format!(
+            "INSERT INTO early VALUES ({id}); INSERT INTO notes VALUES ({id}, '{text}'); INSERT INTO late VALUES ({id})"
+        )
+    };
+    let counts = "SELECT concat_ws(' ', (SELECT count(*) FROM early), (SELECT count(*) FROM notes), count(*)) FROM late";
+    let is_refused = |text: &str| text.contains("table \"notes\"") && text.ends_with("(23514)");
+    // The first bad row comes with a comparison of digests, and the second after a position.
+    for first in [1, 3] {
+        a.run(&insert(first, "bad")).await;
+        if first == 1 {
+            b.pull_from(&a, "early, notes, late").await;
+        }
+        b.wait(ERROR, is_refused).await;
+        a.run(&insert(first + 1, "good")).await;
+        let (all, merged) = (first + 1, first - 1);
+        b.wait_for(counts, &format!("{all} {merged} {all}")).await;
+        assert!(is_refused(&b.value(ERROR).await));
+        a.run("UPDATE notes SET a = 'mended' WHERE a = 'bad'").await;
+        b.wait_for(ROWS, &a.value(ROWS).await).await;
+        b.wait_for(ERROR, "").await;
+    }
+}
+
+#[tokio::test]
+async fn a_former_superuser_cannot_change_its_peer() {
+    let folder = Folder::new("peers-demoted");
+    let node = Node::start(folder.path(), 1).await;
+    node.run("CREATE ROLE former SUPERUSER; SET ROLE former")
+        .await;
+    node.run("CREATE PEER p CONNECTION 'http://localhost:1'")
+        .await;
+    node.run("RESET ROLE; ALTER ROLE former NOSUPERUSER").await;
+    node.run("SET ROLE former").await;
+    for sql in [
+        "DROP PEER p",
+        "DROP OWNED BY former",
+        "ALTER PEER p DISABLE",
+        "ALTER PEER p RENAME TO q",
+    ] {
+        let error = node.client.batch_execute(sql).await.expect_err(sql);
+        assert_eq!(error.code().map(|own| own.code()), Some("42501"), "{sql}");
+    }
+    node.run("RESET ROLE").await;
+    node.run("DROP OWNED BY former; DROP ROLE former").await;
+    assert_eq!(node.value("SELECT count(*) FROM ndb_peers").await, "0");
+}
+
+#[tokio::test]
 async fn a_dump_has_the_peers_and_its_counters_do_not_count_twice() {
     let folder = Folder::new("peers-dump");
     let [a, b] = pair(&folder, NOTES).await;
