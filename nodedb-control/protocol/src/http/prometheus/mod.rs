@@ -44,14 +44,13 @@ const WRITTEN_HEADERS: [&str; 3] = [
     "x-prometheus-remote-write-exemplars-written",
 ];
 
-pub(super) async fn write(
-    State(server): State<Server>,
-    ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(principal): Extension<Principal>,
-    request: Request,
-) -> Response {
+/// The extractors with which a handler opens its session.
+type Extractors = (State<Server>, ConnectInfo<Origin>, Extension<Principal>);
+
+pub(super) async fn write(extractors: Extractors, request: Request) -> Response {
+    let (State(server), ..) = &extractors;
     let (headers, address) = (request.headers().clone(), request.uri().clone());
-    let body = received::bytes(request, &server, limits::WRITE_BYTES_MAX).await;
+    let body = received::bytes(request, server, limits::WRITE_BYTES_MAX).await;
     let version = match check_encoding(&headers).and_then(|()| version_of(&headers)) {
         Ok(version) => version,
         Err(failure) => return problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, &failure),
@@ -65,7 +64,7 @@ pub(super) async fn write(
                 Ok((stored, outcome))
             })
         });
-        run(&server, origin, principal, &headers, work).await
+        run(extractors.clone(), &headers, work).await
     };
     let (stored, outcome) = done.await.unwrap_or_else(|failure| (0, Err(failure)));
     let mut response = match outcome {
@@ -85,14 +84,10 @@ pub(super) async fn write(
     response
 }
 
-pub(super) async fn read(
-    State(server): State<Server>,
-    ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(principal): Extension<Principal>,
-    request: Request,
-) -> Response {
+pub(super) async fn read(extractors: Extractors, request: Request) -> Response {
+    let (State(server), ..) = &extractors;
     let (headers, address) = (request.headers().clone(), request.uri().clone());
-    let body = received::bytes(request, &server, limits::READ_BYTES_MAX).await;
+    let body = received::bytes(request, server, limits::READ_BYTES_MAX).await;
     if let Err(failure) = check_encoding(&headers) {
         return problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, &failure);
     }
@@ -105,7 +100,7 @@ pub(super) async fn read(
         let work: Job<_> = Box::new(move |session| {
             Box::pin(async move { read::read(session, &chosen.tables, body, options).await })
         });
-        run(&server, origin, principal, &headers, work).await
+        run(extractors.clone(), &headers, work).await
     };
     let kind = [
         (header::CONTENT_TYPE, PROTOBUF),
@@ -118,9 +113,7 @@ pub(super) async fn read(
 }
 
 async fn run<T: Send + 'static>(
-    server: &Server,
-    origin: Origin,
-    principal: Principal,
+    (State(server), ConnectInfo(origin), Extension(principal)): Extractors,
     headers: &HeaderMap,
     work: Job<T>,
 ) -> Result<T> {
@@ -129,7 +122,7 @@ async fn run<T: Send + 'static>(
         return Err(Failure::unsupported(what));
     }
     job::run(
-        server,
+        &server,
         principal,
         headers,
         move |worker, principal| Session::open(worker, origin, principal, [], Vec::new()),
