@@ -468,7 +468,7 @@ pub static SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "outbound_allow",
-        help: "private hosts that webhooks, models and subscriptions may reach, such as localhost,10.1.0.0/16",
+        help: "private hosts that webhooks, models, subscriptions and peers may reach, such as localhost,10.1.0.0/16",
         default: "only public addresses",
         set: |c, v| AllowList::parse(v).map(|list| c.consumers.outbound_allow = list.into()),
     },

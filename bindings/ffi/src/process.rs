@@ -145,7 +145,7 @@ extern "C" fn stop_memory_nodes() {
         let ended: Vec<_> = nodes.extract_if(Place::Memory(0).., |_, _| true).collect();
         drop(nodes);
         for (_, open) in ended {
-            // There is nobody to tell of a failure.
+            // Errors are ignored, because they cannot be returned to the caller.
             let _ = on_own_thread(|| open.node.stop());
         }
     }

@@ -81,7 +81,7 @@ impl MemoryFolder {
 
 impl Drop for MemoryFolder {
     fn drop(&mut self) {
-        // It follows no link. What is left after a failure counts as abandoned.
+        // This does not follow symbolic links. If it fails, the folder is later removed as an abandoned one.
         let _ = fs::remove_dir_all(&self.path);
     }
 }

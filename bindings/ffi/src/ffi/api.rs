@@ -552,6 +552,6 @@ pub extern "C" fn ndb_result_cancel(result: ResultHandle) {
 /// you free its result. `result` may be NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_result_free(result: ResultHandle) {
-    // There is nobody to tell of a failure.
+    // Errors are ignored, because they cannot be returned to the caller.
     let _ = guarded(|| Ok(RESULTS.remove(result.0).map(drop)));
 }

@@ -260,7 +260,7 @@ extern "C" fn release_stream(stream: &mut ArrowArrayStream) {
     if stream.release.take().is_some() && check_not_forked().is_ok() {
         // SAFETY: `stream` has made this box, and it was not released before.
         let parts = unsafe { Box::from_raw(stream.private_data.cast::<StreamParts>()) };
-        // There is nobody to tell of a failure.
+        // Errors are ignored, because they cannot be returned to the caller.
         let _ = guarded(|| {
             drop(parts);
             Ok(())

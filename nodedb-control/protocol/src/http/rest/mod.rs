@@ -6,7 +6,7 @@
 //!
 //! | step | modules |
 //! |---|---|
-//! | who asks, and for what | [`login`], [`request`], [`prefer`], [`media`], [`payload`] |
+//! | authentication, headers and body | [`login`], [`request`], [`prefer`], [`media`], [`payload`] |
 //! | the query string | [`escape`], [`query`], [`grammar`], [`scanner`], [`syntax`] |
 //! | the catalog | [`schema`], [`relationship`] |
 //! | the statement | [`plan`], [`builder`], [`read`], [`filter`], [`write`], [`call`] |

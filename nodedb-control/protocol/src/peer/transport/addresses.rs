@@ -1,6 +1,6 @@
-//! Which addresses the transport may use, by who has named them.
+//! Which addresses the transport may use, depending on their source.
 //!
-//! | named by | allowed |
+//! | source | allowed |
 //! |---|---|
 //! | a setting, or a superuser in `CREATE PEER` | all |
 //! | the DHT | public addresses, and those of `--outbound-allow` |

@@ -1,8 +1,8 @@
 //! Accepts connections from peers and answers their pulls. It serves nothing else.
 //!
-//! 1. Until its handshake is over, a connection belongs to a stranger. It takes one of [`HANDSHAKES_MAX`] places, for at
+//! 1. Until its handshake ends, a connection is unauthenticated. It takes one of [`HANDSHAKES_MAX`] slots, for at
 //!    most [`HANDSHAKE_TIME_MAX`]. Once half of them are taken, a sender must first prove its address.
-//! 2. If no peer has its key, it is closed before iroh tells it this machine's addresses.
+//! 2. If no peer has its key, the connection is closed before iroh sends this machine's addresses over it.
 //! 3. Otherwise each of its streams is a pull, which a worker answers. Large messages count against the memory for
 //!    messages.
 //! 4. It is closed when its peer is dropped or disabled.
