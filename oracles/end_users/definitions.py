@@ -101,6 +101,45 @@ def table_rules(site):
         site.same(eve.postgres(f"INSERT INTO orders VALUES {rest}"), wanted, rest)
 
 
+def refused_rows(site):
+    """The detail of a violation shows the row only if no default can have put a hidden value into it."""
+    hidden = "SECURITY DEFINER LANGUAGE plpgsql AS $$BEGIN RETURN {}; END$$"
+    setting = "current_setting('app.key')"
+    site.sql(f"""ALTER ROLE $role SET app.key = '4711'; CREATE TYPE tag AS ENUM ('a', '4711');
+        CREATE TABLE closed (id serial); SELECT setval('closed_id_seq', 4710);
+        CREATE FUNCTION now(int) RETURNS int IMMUTABLE {hidden.format(4711)};
+        CREATE FUNCTION peek(int, text) RETURNS int IMMUTABLE {hidden.format(4711)};
+        CREATE OPERATOR + (LEFTARG = int, RIGHTARG = text, FUNCTION = peek);
+        CREATE DOMAIN keyed AS text DEFAULT {setting};
+        CREATE FUNCTION put() RETURNS trigger {hidden.format("jsonb_populate_record(NEW, jsonb_build_object('v', 4711))")}""")
+    cast = f"""CREATE FUNCTION to_tag(int) RETURNS tag {hidden.format("'4711'")};
+        CREATE CAST (int AS tag) WITH FUNCTION to_tag AS ASSIGNMENT"""
+    # The statements before the table, its column, what follows it, and the relation that is written.
+    for at, (before, column, after, target) in enumerate([
+        ("", "serial, w text DEFAULT 'x', x timestamptz DEFAULT now(), y uuid DEFAULT gen_random_uuid()", "", "$t"),
+        ("", f"text DEFAULT {setting}", "", "$t"),
+        ("", "int DEFAULT now(1)", "", "$t"),
+        ("", "int DEFAULT 1 + 'a'::text", "", "$t"),
+        ("", "int GENERATED ALWAYS AS (id + 'a'::text) STORED", "", "$t"),
+        ("", "int DEFAULT nextval('closed_id_seq')", "", "$t"),
+        ("", "keyed", "", "$t"),
+        ("", "int", "; CREATE TRIGGER put BEFORE INSERT ON $t FOR EACH ROW EXECUTE FUNCTION put()", "$t"),
+        ("", "text", f"; CREATE VIEW $t_v AS TABLE $t; ALTER VIEW $t_v ALTER v SET DEFAULT {setting}", "$t_v"),
+        ("", "text", f"""; CREATE TABLE $t_p (id int, v text DEFAULT {setting}) PARTITION BY LIST (id);
+            ALTER TABLE $t_p ATTACH PARTITION $t DEFAULT""", "$t_p"),
+        (cast, "tag DEFAULT 1::tag", "", "$t"),
+    ]):  # fmt: skip
+        table = (
+            f"{before}; CREATE TABLE $t (id int CHECK (id > 0), v {column}){after}; {opened('$t')}; {opened(target)}"
+        )
+        site.sql(table.replace("$t", f"refusing_{at}"))
+        site.sql("GRANT USAGE ON ALL SEQUENCES IN SCHEMA public TO $role")
+        eve = site.user("eve")
+        code = eve.postgres(f"INSERT INTO {target} (id) VALUES (0)".replace("$t", f"refusing_{at}"))
+        site.same([code, "Failing row" in eve.heard], ["23514", at == 0], f"{column}{after}: {eve.heard}")
+    site.sql("DROP CAST (int AS tag) CASCADE; DROP OPERATOR + (int, text) CASCADE; DROP FUNCTION now(int) CASCADE")
+
+
 def taken_keys(site):
     site.sql(f"""CREATE TABLE ledger (id serial); CREATE VIEW entries AS TABLE ledger; CREATE SEQUENCE tickets;
         CREATE TABLE posts (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY); {opened("posts, entries")};
@@ -207,5 +246,6 @@ def named_arbiters(site):
 def run(site, _):
     document_columns(site)
     named_arbiters(site)
+    refused_rows(site)
     for part in [chosen_settings, chosen_search, logged_values, table_rules, taken_keys, usual_policies, uuid_subjects]:
         part(site)

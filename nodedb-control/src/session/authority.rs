@@ -2,11 +2,13 @@
 //!
 //! Queries and writes are checked when they are bound, and schema changes when they look up their object.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
 use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::name::denied;
+use nodedb_expr::routine::{Routine, RoutineKind};
 use nodedb_query::restricted;
 use nodedb_query::settings::{REPLICATION_ROLE, SESSION_USER, check_may_set};
 use nodedb_query::{BindContext, has_trusted_before_trigger};
@@ -23,7 +25,7 @@ use nodedb_transaction::node::space::charge_reserve;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::role::Role;
 use nodedb_types::schema::ReferenceTiming;
-use nodedb_types::{ActorId, Collection, Column, Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Session;
 
@@ -63,7 +65,8 @@ pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> 
             .iter()
             .map(|key| catalog.collection_by_id(key.to));
         is_readable(of)
-            && has_only_values_of_client(catalog, of)
+            && std::iter::successors(Some(of), |own| catalog.parent(own))
+                .all(|own| has_only_values_of_client(catalog, own))
             && (failure.code() != SqlState::ForeignKeyViolation
                 || referenced.all(|own| own.is_some_and(is_readable)))
     };
@@ -76,16 +79,10 @@ pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> 
 }
 
 /// Whether a row that a table refuses outside of a routine can hold nothing from trusted code. Such values could come from a
-/// trigger, from a default that calls a function, or from an earlier routine whose row a deferred constraint checks.
+/// trigger, from a default of the table or of a view over it, or from an earlier routine whose row a deferred constraint checks.
 fn has_only_values_of_client(catalog: &Snapshot, table: &Collection) -> bool {
-    let is_harmless = |default: &str| {
-        let function = default.split('(').next().unwrap_or_default();
-        let calls = default.matches('(').count();
-        calls == 0 || calls == 1 && ["nextval", "now", "gen_random_uuid"].contains(&function)
-    };
-    let is_plain =
-        |own: &Column| own.domain.is_none() && own.default.as_deref().is_none_or(is_harmless);
-    table.columns.iter().all(is_plain)
+    table.columns.iter().all(|own| own.domain.is_none())
+        && has_harmless_defaults(catalog, table)
         && table
             .references
             .iter()
@@ -94,6 +91,52 @@ fn has_only_values_of_client(catalog: &Snapshot, table: &Collection) -> bool {
             .indexes_of(table.id)
             .all(|own| own.properties.exclusion.is_none())
         && !has_trusted_before_trigger(table, |id| catalog.routine_by_id(id).cloned())
+}
+
+/// Whether the defaults and generated columns of a table, and the defaults of the views over it, can reveal nothing.
+fn has_harmless_defaults(catalog: &Snapshot, table: &Collection) -> bool {
+    let mut defaults = Vec::from_iter(table.columns.iter().filter_map(|own| own.default.clone()));
+    let (mut relations, mut seen) = (vec![table.name.clone()], BTreeSet::new());
+    while let Some(name) = relations.pop() {
+        for view in catalog.views_over(&name) {
+            if seen.insert(view.id) {
+                defaults.extend(view.defaults.values().cloned());
+                relations.push(view.name.clone());
+            }
+        }
+    }
+    // The record of the bound definitions has the routines behind operators and overloaded names, which the text does not
+    // show. It lacks the cast that converts a default to the type of its column, so any cast counts.
+    let may_run = |own: &Arc<Routine>| {
+        matches!(own.kind, RoutineKind::Cast) || table.properties.uses.may_use(own.id)
+    };
+    // The text decides only about built-in functions. Those without parentheses read no data.
+    let is_harmless = |default: &String| match default.split_once('(') {
+        None => true,
+        Some(("now" | "gen_random_uuid", rest)) => !rest.contains('('),
+        // The sequence of another table tells how many rows that one has got.
+        Some(("nextval", rest)) => {
+            let mut others = catalog.all_sequences().map(|own| &own.definition);
+            let is_related = |id| {
+                let mut above =
+                    std::iter::successors(Some(table), |own| catalog.parent(own).map(Arc::as_ref));
+                above.any(|own| own.id == id)
+            };
+            !rest.contains('(')
+                && others.all(|own| {
+                    own.owner.is_none_or(|owner| is_related(owner.collection))
+                        || !names_sequence(rest, &own.name)
+                })
+        }
+        Some(_) => false,
+    };
+    defaults.is_empty() || defaults.iter().all(is_harmless) && !catalog.all_routines().any(may_run)
+}
+
+/// Whether a text may name a sequence. It errs towards true, also for a name that needs escapes.
+fn names_sequence(text: &str, name: &RelationName) -> bool {
+    let mut pieces = name.split(['\'', '"']);
+    pieces.all(|piece| text.contains(piece))
 }
 
 /// No role has this id: it may do what everybody may.
