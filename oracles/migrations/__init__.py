@@ -16,6 +16,8 @@ backfill   under writes and with five kills, a backfill and then a plan leave ev
 phases     a plan with a backfill keeps all that belongs to its table, continues after a kill, and cleans up after a failure
 obstacles  where a backfill is impossible, the plan blocks and says why
 meanwhile  the switch undoes no write and no definition of another session
+saved      the switch of a saved plan fails if it would undo a change of the schema
+order      columns keep their order, or get the declared one
 stale      shadow columns are not used after their trigger was disabled or dropped
 replica    a table of a sync subscription gets no shadow columns
 rights     a backfill runs no code of a table's owner with the privileges of the runner

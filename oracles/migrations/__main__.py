@@ -33,6 +33,8 @@ PARTS = {
     "phases": online.check_phases,
     "obstacles": online.check_obstacles,
     "meanwhile": online.check_meanwhile,
+    "saved": online.check_saved,
+    "order": online.check_order,
     "stale": online.check_stale,
     "replica": online.check_replica,
     "rights": online.check_rights,

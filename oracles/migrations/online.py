@@ -48,13 +48,27 @@ OBSTACLES = [
     (CONVERTED.format("") + " PARTITION BY RANGE (id); CREATE TABLE NAME_1 (a «int¦bigint», id int NOT NULL); "
         "ALTER TABLE NAME ATTACH PARTITION NAME_1 DEFAULT", "its own order of columns"),
 ]  # fmt: skip
-# What another session does during the fill, and a part of the dump that shows it.
+# What another session does after the plan was made, a statement that undoes it, and what the error names.
 MEANWHILE = [
-    ("ALTER TABLE t ALTER email SET MASK ('*')", "MASK"),
-    ("CREATE INDEX by_email ON t (email)", "by_email"),
-    ("ALTER TABLE t ADD CHECK (email <> '')", "t_email_check"),
-    ("CREATE OR REPLACE VIEW v AS SELECT email FROM t WHERE id > 7", "id > 7"),
-    ("REVOKE SELECT (email) ON t FROM PUBLIC", None),
+    ("ALTER TABLE t ALTER email SET MASK ('*')", "ALTER TABLE t ALTER email DROP MASK", "the mask of column email"),
+    ("CREATE INDEX by_email ON t (lower(email))", "DROP INDEX by_email", "index public.by_email"),
+    ("CREATE INDEX by_a ON part (a)", "DROP INDEX by_a", "index public.by_a"),
+    ("ALTER TABLE t ADD CONSTRAINT c CHECK (email <> '')", "ALTER TABLE t DROP CONSTRAINT c", "constraint c"),
+    ("ALTER TABLE t ALTER email SET DEFAULT ''", "ALTER TABLE t ALTER email DROP DEFAULT", "the default of column email"),
+    ("ALTER TABLE t ALTER a SET NOT NULL", "ALTER TABLE t ALTER a DROP NOT NULL", "the definition of column a"),
+    ("COMMENT ON COLUMN t.a IS 'new'", "COMMENT ON COLUMN t.a IS NULL", "the comment of column a"),
+    ("REVOKE SELECT (email) ON t FROM PUBLIC", "GRANT SELECT (email) ON t TO PUBLIC", "a privilege on column email"),
+    ("ALTER POLICY p ON t USING (a > 1)", "ALTER POLICY p ON t USING (a > 0)", "policy p"),
+    ("CREATE OR REPLACE VIEW v AS SELECT email FROM t WHERE id > 7", "CREATE OR REPLACE VIEW v AS SELECT email FROM t", "view public.v"),
+    ("REVOKE SELECT ON w FROM PUBLIC", "GRANT SELECT ON w TO PUBLIC", "view public.w"),
+    ("ALTER TABLE t RENAME at TO moment", "ALTER TABLE t RENAME moment TO at", "the definition of column at"),
+]  # fmt: skip
+# The columns in the database, in the files, in the files for an attached partition, and after the plan. `a` is converted.
+ORDERS = [
+    ("a b c", "b c a", "b c a", "b c a"),
+    ("x a b", "b a x", "b a x", "x a b"),
+    ("a b c d", "b a d c", "b a d c", "a b c d"),
+    ("a b", "b a", "a b", "a b"),
 ]
 TRAP = """
 CREATE FUNCTION trap() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
@@ -144,11 +158,12 @@ def check_meanwhile(node, _):
         CREATE VIEW v AS SELECT email FROM t; GRANT SELECT (email) ON t TO PUBLIC; «¦CREATE INDEX ON t (b);»""")
     rows = "INSERT INTO t SELECT g, g, g, '2020-01-01', 'm' FROM generate_series(1, 100) g"
     update = "UPDATE t SET at = '2025-05-05' WHERE id = 1"
-    for sql, shown in MEANWHILE:
-        with Database(node) as database:
-            database.must(f"{before}; {rows}")
-            expect_in("has changed meanwhile", beside_fill(database, after, sql)[1])
-            expect((shown or "GRANT") in database.dump(), bool(shown), f"the dump after {sql}")
+    with Database(node) as database:
+        database.must(f"{before}; {rows}")
+        index = "CREATE INDEX by_email ON t (email)"
+        expect_in("undo a change of: index public.by_email", beside_fill(database, after, index)[1])
+        database.schema("apply", f"{after} {index}")
+        expect_in("by_email", database.dump())
     for sql, status in [
         (f"SET backfill_mode = on; {update}; RESET backfill_mode; COMMENT ON COLUMN t.b IS 'not replaced'", 0),
         (f"ALTER TABLE t DISABLE TRIGGER ALL; {update}; ALTER TABLE t ENABLE TRIGGER ALL", 3),
@@ -162,6 +177,64 @@ def check_meanwhile(node, _):
         database.must("INSERT INTO t VALUES (NULL)")
         altered = database.connection.run('ALTER TABLE t ALTER "current_schema" SET NOT NULL')
         expect(altered.code, "23502", "SET NOT NULL beside a check of a keyword")
+
+
+def check_saved(node, _):
+    """The switch of a saved plan looks for changes under its lock, and ignores those that it does not undo."""
+    before, after = sides("""CREATE TABLE t (id int PRIMARY KEY, b int, a «int¦bigint» CHECK (a > 0),
+            at timestamptz DEFAULT '2020-01-01 00:00+00', email text) PARTITION BY RANGE (id);
+        CREATE TABLE part PARTITION OF t FOR VALUES FROM (0) TO (10); CREATE POLICY p ON t USING (a > 0);
+        CREATE VIEW v AS SELECT email FROM t; CREATE VIEW w AS TABLE v; GRANT SELECT ON w TO PUBLIC;
+        GRANT SELECT (email) ON t TO PUBLIC""")
+    with Database(node) as database:
+        database.must(f"{before}; INSERT INTO t VALUES (1, 1, 1, DEFAULT, 'm')")
+        database.write("schema.sql", after)
+        database.write("migrations/1.sql", database.ndb("schema", "plan"))
+        # The switch would move this column before the copied ones.
+        database.must("ALTER TABLE t ADD late int")
+        expect_in("the order of the columns of public.t", database.ndb("migrate", "up", status=3))
+        database.must("ALTER TABLE t DROP late")
+        for sql, undo, named in MEANWHILE:
+            database.must(sql)
+            expect_in(named, database.ndb("migrate", "up", status=3))
+            database.must(undo)
+        # This partition has its own order, and commits while the switch waits for its lock.
+        holder = database.connect()
+        holder.must("""CREATE TABLE own (id int NOT NULL, b int, email text, at timestamptz, a int CONSTRAINT t_a_check CHECK (a > 0),
+            ndb_new_a bigint, ndb_new_at timestamptz, ndb_new_email text)""")
+        checks = "SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 't'::regclass AND conname ~ '^ndb'"
+        for name, check in database.must(checks):
+            holder.must(f"ALTER TABLE own ADD CONSTRAINT {name} {check}")
+        holder.must("BEGIN; ALTER TABLE t ATTACH PARTITION own DEFAULT")
+        runner = database.start("migrate", "up")
+        wait_for(lambda: database.must("SELECT FROM pg_locks WHERE NOT granted"), runner)
+        holder.must("COMMIT")
+        expect_in("the order of the columns of public.own", runner.communicate()[1])
+        database.must(f"""DROP TABLE own; CREATE TABLE more PARTITION OF t DEFAULT; CREATE INDEX ON t (b); ALTER TABLE t ADD z int;
+            ALTER DATABASE {database.name} SET TimeZone = 'Asia/Tokyo'""")
+        database.ndb("migrate", "up")
+        expect(database.must("SELECT pg_typeof(a), email FROM t"), [("bigint", "m")], "the row after the switch")
+
+
+def check_order(node, _):
+    """The columns keep their order, or get exactly the declared one."""
+
+    def listed(names, converted):
+        return ", ".join(f"{name} {converted if name == 'a' else 'int'}" for name in names.split())
+
+    def schema(at, of_table, of_partition, converted):
+        return f"""CREATE TABLE t{at} (id int PRIMARY KEY, {listed(of_table, converted)}) PARTITION BY RANGE (id);
+            CREATE TABLE p{at} (id int NOT NULL, {listed(of_partition, converted)});
+            ALTER TABLE t{at} ATTACH PARTITION p{at} DEFAULT;"""
+
+    with Database(node) as database:
+        database.must("".join(schema(at, own[0], own[0], "int") for at, own in enumerate(ORDERS)))
+        plan = database.schema("apply", "".join(schema(at, *own[1:3], "bigint") for at, own in enumerate(ORDERS)))
+        expect([step["obstacle"] for step in plan if step["obstacle"]], [], "the obstacles")
+        names = "SELECT attname FROM pg_attribute WHERE attrelid = '{}'::regclass AND attnum > 1 AND NOT attisdropped ORDER BY attnum"
+        for at, (*_, wanted) in enumerate(ORDERS):
+            for table in f"t{at}", f"p{at}":
+                expect(" ".join(row[0] for row in database.must(names.format(table))), wanted, f"the order in {table}")
 
 
 def check_stale(node, _):

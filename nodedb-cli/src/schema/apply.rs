@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use tokio_postgres::Client;
 
-use super::online::Watch;
+use super::online::GUARD_BLOCK;
 use super::report::{Graded, Plan, rows, without_secrets};
 use super::step::{Phase, Step};
 use crate::backfill::update::Update;
@@ -81,9 +81,8 @@ type Refusal = (String, tokio_postgres::Error);
 /// its trigger would refuse writes to these rows.
 pub async fn run(client: &Client, plan: &mut Plan, undo: &[Step], limits: Limits) -> Result<()> {
     let (mut done, total) = (0, plan.steps().count());
-    let mut watch = Watch::new(plan.steps().map(|own| &own.step));
     for steps in &mut plan.0 {
-        let Err((sql, error)) = Box::pin(watched(client, steps, limits, &mut watch)).await? else {
+        let Err((sql, error)) = Box::pin(perform(client, steps, limits)).await? else {
             done += steps.len();
             continue;
         };
@@ -101,36 +100,13 @@ pub async fn run(client: &Client, plan: &mut Plan, undo: &[Step], limits: Limits
                 bail!("{reason}\n  {sql}\n  the columns that the backfill had added were removed");
             }
         }
+        // Its error says it all, and its text is long.
+        if sql.starts_with(GUARD_BLOCK) {
+            bail!("{reason}\n  {done} of {total} steps were applied");
+        }
         bail!("{reason}\n  {sql}\n  {done} of {total} steps were applied");
     }
     Ok(())
-}
-
-/// Calls [`perform`]. Each attempt of the switch first looks for changes by other sessions, for whose locks it may have waited.
-async fn watched(
-    client: &Client,
-    steps: &mut [Graded],
-    limits: Limits,
-    watch: &mut Watch,
-) -> Result<Result<(), Refusal>> {
-    if (steps.iter()).all(|own| own.step.phase != Some(Phase::Switch)) {
-        for own in &*steps {
-            watch.follow(client, &own.step).await?;
-        }
-        return perform(client, steps, limits).await;
-    }
-    let began = Instant::now();
-    loop {
-        watch.check(client).await?;
-        let outcome = retried(client, steps, Duration::ZERO).await;
-        let code = outcome.as_ref().err().and_then(|own| own.1.code());
-        if code.is_none_or(|own| !RETRIED.contains(own)) || began.elapsed() >= limits.patience {
-            *watch = Watch::default();
-            return Ok(outcome);
-        }
-        // reason: the writers that have queued behind the lock request need time to pass.
-        tokio::time::sleep(PAUSE).await;
-    }
 }
 
 /// Runs one transaction of a plan, or one backfill. That skips the rows which are filled, so it needs no position.

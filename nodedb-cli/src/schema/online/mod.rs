@@ -10,15 +10,15 @@
 //!
 //! [`shadow`] finds the shadows of a table, [`obstacle`] the known reasons against them, and [`phases`] writes the steps.
 //! The rehearsal finds the other reasons: a table keeps its plain steps if one of these fails, blocks or loses more.
-//! [`watch`] stops a running plan whose switch would undo the change of another session.
+//! [`guard`] stops a switch that would undo the change of another session.
 //!
 //! The name of the trigger's function has a hash of what is being built. So a later plan continues an interrupted one if it
 //! builds the same and the trigger is still enabled, and otherwise removes its shadows first.
 
+mod guard;
 mod obstacle;
 mod phases;
 mod shadow;
-mod watch;
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,6 @@ use crate::dump::item::{Catalog, Item, Kind};
 use crate::words::{Words, bare};
 use phases::Phases;
 use shadow::Table;
-pub use watch::Watch;
 
 /// The beginning of the name of a shadow. The server knows it too, and [`TRIGGER`].
 const SHADOW: &str = "ndb_new_";
@@ -46,8 +45,8 @@ const PART: &str = "ndb_fill_";
 const TRIGGER: &str = "\"~ndb_fill\"";
 /// The beginning of the statement that gives the trigger's function to the owner of the table, and to nobody else.
 pub const OWNER_BLOCK: &str = "DO 'BEGIN /* the owner of the table */ ";
-/// The beginning of the statement that keeps the switch from running after the trigger was disabled.
-pub const GUARD_BLOCK: &str = "DO 'BEGIN /* the state of the trigger */ ";
+/// The beginning of the statements that keep the switch from running after the trigger was disabled, or the schema has changed.
+pub const GUARD_BLOCK: &str = "DO 'BEGIN /* a condition of the switch */ ";
 /// The tables and partitions whose trigger may have missed a write.
 const DISABLED: &str =
     "SELECT tgrelid::regclass FROM pg_trigger WHERE tgname = '~ndb_fill' AND tgenabled <> 'A'";
@@ -182,6 +181,14 @@ impl<'a> Start<'a> {
         }
         if let Some(refusal) = rehearsal.run(late).await? {
             return Ok(Err((None, refused(&refusal))));
+        }
+        // All come first, because the switch of one table may drop a view that reads another.
+        for table in tables {
+            let guard = guard::statement(&table.table, &rehearsal.client).await?;
+            let guard = guard.map(|sql| table.step(Phase::Switch, sql));
+            if let Some(refusal) = rehearsal.run(guard.as_slice()).await? {
+                return Ok(Err((Some(table.table.name.to_owned()), refused(&refusal))));
+            }
         }
         let first = prepared.len();
         let planned = async {

@@ -143,7 +143,7 @@ impl<'a> Phases<'a> {
         })
     }
 
-    fn step(&self, phase: Phase, sql: String) -> Step {
+    pub fn step(&self, phase: Phase, sql: String) -> Step {
         Step {
             table: Some(self.table.name.to_owned()),
             phase: Some(phase),
@@ -452,7 +452,7 @@ impl<'a> Phases<'a> {
         );
         let function = literal(&format!("{}()", self.qualified(&self.id)));
         let guard = literal(&format!(
-            "IF EXISTS (SELECT FROM pg_trigger WHERE tgfoid = {function}::regprocedure AND tgenabled <> 'A') \
+            "LOCK TABLE {table}; IF EXISTS (SELECT FROM pg_trigger WHERE tgfoid = {function}::regprocedure AND tgenabled <> 'A') \
              THEN RAISE 'trigger {TRIGGER} was disabled, so the new columns may lack writes'; END IF; END"
         ));
         let mut first = vec![

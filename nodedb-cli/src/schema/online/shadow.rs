@@ -113,6 +113,35 @@ fn columns<'c>(table: &str, schema: &'c Catalog) -> Vec<&'c Item> {
     all.filter(|own| own.table() == table).collect()
 }
 
+/// Returns those of the `kept` columns of a table that get a shadow, and so move to its end.
+///
+/// All columns from the first converted one on move, which keeps their order. Fewer do only if that gives the table and each of
+/// its partitions exactly the order that the files declare.
+fn moved<'c>(
+    kept: &[&'c Item],
+    is_converted: &dyn Fn(&Item) -> bool,
+    table: &str,
+    wanted: &Catalog,
+) -> Vec<&'c Item> {
+    let declared = |of: &str| {
+        let find = |column: &Item| kept.iter().copied().find(|own| own.name == column.name);
+        Vec::from_iter(columns(of, wanted).into_iter().filter_map(find))
+    };
+    let from_first =
+        |all: &[&'c Item]| Vec::from_iter(all.iter().copied().skip_while(|own| !is_converted(own)));
+    let (order, all) = (declared(table), from_first(kept));
+    let fewer = from_first(&order);
+    let (last, first): (Vec<&Item>, Vec<&Item>) = kept.iter().partition(|own| fewer.contains(own));
+    let mut partitions = wanted
+        .of_kind(Kind::Table)
+        .filter(|own| wanted.tables_above(&own.key).contains(&table));
+    if [first, last].concat() == order && partitions.all(|own| declared(&own.key) == order) {
+        fewer
+    } else {
+        all
+    }
+}
+
 impl<'a> Table<'a> {
     /// `plain` are the steps of the plain plan.
     pub fn new(
@@ -134,20 +163,16 @@ impl<'a> Table<'a> {
         };
         let declared = columns(name, wanted);
         let place = |column: &Item| declared.iter().position(|own| own.key == column.key);
-        let (mut found, mut first_moved) = (Vec::new(), usize::MAX);
-        for old in columns(name, current) {
-            let Some(at) = place(old).filter(|_| !is_unfinished(old, current)) else {
-                continue;
-            };
+        let mut kept = columns(name, current);
+        kept.retain(|old| place(old).is_some() && !is_unfinished(old, current));
+        let is_converted = |old: &Item| step_of(old).as_ref().is_some_and(rewrites);
+        let mut found = Vec::new();
+        for old in moved(&kept, &is_converted, name, wanted) {
             let step = step_of(old);
-            // A column that the files declare before all moved ones can stay where it is.
-            if at > first_moved || step.as_ref().is_some_and(rewrites) {
-                first_moved = first_moved.min(at);
-                let using = step.iter().filter(|own| own.sql.contains(" USING "));
-                let value = using.flat_map(|own| &own.assignment).next();
-                let casts = value.map_or("", |own| &own.1[old.name.len()..]).to_owned();
-                found.push((declared[at], Source::Column { old, casts }, step));
-            }
+            let using = step.iter().filter(|own| own.sql.contains(" USING "));
+            let value = using.flat_map(|own| &own.assignment).next();
+            let casts = value.map_or("", |own| &own.1[old.name.len()..]).to_owned();
+            found.extend(place(old).map(|at| (declared[at], Source::Column { old, casts }, step)));
         }
         for column in declared
             .iter()
