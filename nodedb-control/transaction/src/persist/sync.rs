@@ -1,15 +1,16 @@
 //! The rows of `sys.sync`. [`crate::catalog::sync`] has their layout.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::op::ordered;
 use nodedb_bridge::plan::{
-    Direction, KeyList, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr,
+    Direction, Get, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr,
     SetQuery, Source,
 };
+use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::row::{self, RowView};
 use nodedb_types::{DataType, Result, ShardId, Value, key};
@@ -160,23 +161,32 @@ pub fn place(worker: &Worker, row: &mut RowWrite) -> Result<()> {
     Ok(())
 }
 
-/// Reads the `sys.sync` rows with these keys, in key order.
+/// Reads the `sys.sync` rows with these keys, in key order. The cost depends only on the number of keys.
 pub async fn get(
     worker: &Worker,
     statement: &Arc<Statement>,
     keys: &[Vec<u8>],
     data: Data,
 ) -> Result<Vec<Entry>> {
-    let config = &worker.node.config;
-    let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
-    for key in keys {
-        let shard = shard_of(key, config.key_seed, config.shards);
+    let (config, dispatcher) = (&worker.node.config, &worker.dispatcher);
+    let place = |key: &Vec<u8>| {
         let bytes: Box<[u8]> = key::of(&Value::Bytea(key.clone()))?.into();
-        by_shard.entry(shard).or_default().push((shard, bytes));
-    }
-    let reads = by_shard.into_iter().map(|(shard, keys)| {
-        let keys = Source::KeyList(Arc::new(KeyList::of_bytes(keys, config.shards)));
-        read(worker, statement, shard, keys, None, data)
+        Ok((shard_of(key, config.key_seed, config.shards), bytes))
+    };
+    let placed = BTreeSet::from_iter(keys).into_iter().map(place);
+    let placed = placed.collect::<Result<Vec<_>>>()?;
+    // Not a query: that may have to test every row that the transaction has written, and a pull writes millions.
+    let reads = dispatcher.scatter(placed).into_iter().map(|(core, keys)| {
+        let get = Get {
+            collection: SYNC,
+            keys,
+            filter: None,
+            output: output(data).into(),
+        };
+        async move {
+            let reader = dispatcher.send(core, statement, Op::Get(get)).await;
+            decode(worker, reader, data).await
+        }
     });
     let parts = futures::future::try_join_all(reads).await?;
     let mut entries: Vec<Entry> = parts.into_iter().flatten().collect();
@@ -210,15 +220,20 @@ pub async fn page_of(
         None => Bound::Unbounded,
     };
     let low = Bound::Excluded(Value::Bytea(prefix.max(after).to_vec()));
-    read(
-        worker,
-        statement,
-        shard,
-        Source::Keys(ordered::Op::Range { low, high }),
-        Some(PAGE_ROWS as u64),
-        data,
-    )
-    .await
+    let query = SetQuery {
+        collection: SYNC,
+        shard: Some(shard),
+        set: SetExpr::Source(0),
+        sources: vec![Source::Keys(ordered::Op::Range { low, high })],
+        order: Order::Key(Direction::Ascending),
+        limit: Some(PAGE_ROWS as u64),
+        output: Output::Rows(output(data)),
+        explain: false,
+        hints: Default::default(),
+    };
+    let query = Op::Query(Arc::new(query));
+    let reader = worker.dispatcher.send_to(shard, statement, query).await;
+    decode(worker, reader, data).await
 }
 
 /// Calls `each` for every `sys.sync` row whose key begins with `prefix`, in key order.
@@ -237,32 +252,19 @@ pub async fn scan(
     Ok(())
 }
 
-async fn read(
-    worker: &Worker,
-    statement: &Arc<Statement>,
-    shard: ShardId,
-    source: Source,
-    limit: Option<u64>,
-    data: Data,
-) -> Result<Vec<Entry>> {
-    let width = COLUMNS.len() - usize::from(data == Data::Without);
-    let columns = (0..width).map(OutputColumn::Column);
-    let query = SetQuery {
-        collection: SYNC,
-        shard: Some(shard),
-        set: SetExpr::Source(0),
-        sources: vec![source],
-        order: Order::Key(Direction::Ascending),
-        limit,
-        output: Output::Rows(columns.chain([OutputColumn::Version]).collect()),
-        explain: false,
-        hints: Default::default(),
-    };
-    let reader = worker
-        .dispatcher
-        .send_to(shard, statement, Op::Query(Arc::new(query)))
-        .await;
-    let types = [&types()[..width], &[DataType::Int8]].concat();
+/// The number of columns that a read returns before the row's version.
+fn width(data: Data) -> usize {
+    COLUMNS.len() - usize::from(data == Data::Without)
+}
+
+fn output(data: Data) -> Vec<OutputColumn> {
+    let columns = (0..width(data)).map(OutputColumn::Column);
+    columns.chain([OutputColumn::Version]).collect()
+}
+
+/// Decodes the reply to a read of the columns that [`output`] returns.
+async fn decode(worker: &Worker, reader: ReplyReader, data: Data) -> Result<Vec<Entry>> {
+    let types = [&types()[..width(data)], &[DataType::Int8]].concat();
     let rows = parts::values(&worker.dispatcher.batches(reader).await?, &types)?;
     let entry = |mut values: Vec<Value>| match values.pop() {
         Some(Value::Int8(commit)) => Ok(Entry {
