@@ -10,7 +10,8 @@ from .budgets import limit
 from .site import EXCEEDED, counted, until
 
 TOO_LARGE, NO_MEMORY = "54000", (EXCEEDED, "53200")
-BUDGET = "memory = '8MB', statement_timeout = '60s'"
+# On a busy machine the statement must time out before its transaction, whose timeout ends the session.
+BUDGET = "memory = '8MB', statement_timeout = '60s', transaction_timeout = '10min'"
 
 
 @contextlib.contextmanager
