@@ -15,7 +15,9 @@ PATIENCE_S = 3600
 
 def large_table(trial):
     count, costs = trial.options.rows, []
-    network = Network(trial, "pair", SCHEMA, "items", memory="4GB", has_wrong_clocks=False)
+    # A pull is one transaction, so it must fit in memory.
+    memory = f"{max(4, count // 80_000)}GB"
+    network = Network(trial, "pair", SCHEMA, "items", memory=memory, has_wrong_clocks=False)
     source, puller = network.nodes
 
     def measure(what, start, is_done):
