@@ -81,13 +81,13 @@ class Copy:
         has_changed = False
         for key, theirs in other.rows.items():
             before = self.rows.get(key, Row())
-            if theirs.life < before.life:
-                continue
-            row = before.snapshot() if theirs.life == before.life else Row(theirs.life)
+            row = before.snapshot() if theirs.life <= before.life else Row(theirs.life)
+            # The next write follows all that the node has seen of the key, also in an earlier life.
             row.latest = max(before.latest, theirs.latest)
-            row.additions |= theirs.additions
-            for column in self.defaults.keys() & theirs.writes.keys():
-                row.writes[column] = row.writes.get(column, frozenset()) | theirs.writes[column]
+            if theirs.life == row.life:
+                row.additions |= theirs.additions
+                for column in self.defaults.keys() & theirs.writes.keys():
+                    row.writes[column] = row.writes.get(column, frozenset()) | theirs.writes[column]
             self.rows[key], has_changed = row, has_changed or row != before
         return has_changed
 
