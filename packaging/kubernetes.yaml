@@ -1,4 +1,5 @@
 # A cluster of three nodes. docs/guides/kubernetes.md explains the two secrets that it needs.
+# Each further Raft group is a copy in another namespace, with other values of RAFT_GROUP and JOIN.
 
 # Gives each node a name at which the others reach it. No node is ready before they have elected a leader.
 apiVersion: v1
@@ -86,18 +87,21 @@ spec:
                 exec ndb serve
               fi
               # Once the token exists, an empty first node joins too, instead of creating a second cluster.
-              if [ "${POD_NAME##*-}" = 0 ] && [ ! -s $token ]; then
+              if [ "$RAFT_GROUP" = 0 ] && [ "${POD_NAME##*-}" = 0 ] && [ ! -s $token ]; then
                 ndb cluster init >/dev/null
                 exec ndb serve
               fi
               [ -s $token ] || echo "waiting for the secret nodedb-join"
               until [ -s $token ]; do sleep 1; done
-              NODEDB_JOIN_TOKEN=$(cat $token) exec ndb serve --join nodedb
+              NODEDB_JOIN_TOKEN=$(cat $token) exec ndb serve --join "$JOIN" --group "$RAFT_GROUP"
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # An empty pod joins this group, through this service.
+            - {name: RAFT_GROUP, value: '0'}
+            - {name: JOIN, value: nodedb}
             - {name: NODEDB_DATA_DIR, value: /var/lib/nodedb/data}
             - {name: NODEDB_LISTEN, value: 0.0.0.0}
             - {name: NODEDB_ADVERTISE, value: $(POD_NAME).nodedb-peers.$(POD_NAMESPACE).svc}

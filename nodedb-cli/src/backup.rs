@@ -26,7 +26,10 @@ pub struct Backup {
 }
 
 #[derive(Args)]
-struct KeyFile {
+struct Source {
+    /// The Raft group, if the backup is that of a cluster with several [default: 0]
+    #[arg(long)]
+    group: Option<u16>,
     /// The file with the key of an encrypted backup; by default the key of the data directory is tried
     #[arg(long, value_name = "FILE", env = "NODEDB_BACKUP_KEY_FILE")]
     backup_key_file: Option<PathBuf>,
@@ -34,13 +37,24 @@ struct KeyFile {
     of_data_dir: KeyOptions,
 }
 
-impl KeyFile {
+impl Source {
     fn storage(&self, location: &Path, secret: Option<&Secret>) -> Result<Storage> {
         let (file, location) = (self.backup_key_file.as_deref(), Location::parse(location)?);
-        Ok(match (file, secret) {
+        let location = backup::of_group(&location, self.group.unwrap_or(0));
+        let storage = match (file, secret) {
             (None, Some(secret)) => Storage::with_secret(location, secret, &warn)?,
             _ => Storage::new(location, Keys::read(file)?),
-        })
+        };
+        // The command itself reports a location that cannot be read.
+        if self.group.is_none()
+            && let others @ [_, ..] = &*storage.other_groups().unwrap_or_default()
+        {
+            let others = Vec::from_iter(others.iter().map(ToString::to_string)).join(", ");
+            warn(format!(
+                "this covers only group 0; choose another with --group: {others}"
+            ));
+        }
+        Ok(storage)
     }
 }
 
@@ -49,7 +63,7 @@ pub struct List {
     /// The directory or the s3:// URL of the backup
     backup: PathBuf,
     #[command(flatten)]
-    key: KeyFile,
+    source: Source,
 }
 
 #[derive(Args)]
@@ -57,7 +71,7 @@ pub struct Restore {
     /// The directory or the s3:// URL of the backup
     backup: PathBuf,
     #[command(flatten)]
-    key: KeyFile,
+    source: Source,
     /// The data directory to make: a new or an empty one
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -79,7 +93,7 @@ pub struct Check {
     /// The directory or the s3:// URL of a backup, or the data directory of a server that is stopped
     directory: PathBuf,
     #[command(flatten)]
-    key: KeyFile,
+    source: Source,
 }
 
 /// Asks a server for a backup.
@@ -125,8 +139,8 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
         Some(text) => Moment::parse(text)?,
         None => Moment::Newest,
     };
-    let secret = restore.key.of_data_dir.load()?;
-    let storage = restore.key.storage(&restore.backup, secret.as_ref())?;
+    let secret = restore.source.of_data_dir.load()?;
+    let storage = restore.source.storage(&restore.backup, secret.as_ref())?;
     let key = secret.as_ref().map(DirectoryKey::create);
     let until = backup::restore(
         &storage,
@@ -156,8 +170,8 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
 
 /// Runs `ndb backups`, which prints the periods that can be restored, for each history.
 pub fn list(list: &List) -> Result<Exit> {
-    let secret = list.key.of_data_dir.load()?;
-    let histories = backup::summaries(&list.key.storage(&list.backup, secret.as_ref())?, &warn)?;
+    let secret = list.source.of_data_dir.load()?;
+    let histories = backup::summaries(&list.source.storage(&list.backup, secret.as_ref())?, &warn)?;
     let mut out = std::io::stdout().lock();
     for history in &histories {
         if let Some(shared) = history.shared_until {
@@ -197,11 +211,11 @@ pub fn list(list: &List) -> Result<Exit> {
 pub fn check(check: &Check) -> Result<Exit> {
     let (dir, secret) = (
         &check.directory,
-        check.key.of_data_dir.secret(&check.directory)?,
+        check.source.of_data_dir.secret(&check.directory)?,
     );
     let found = match backup::check_data_dir(dir, secret.as_ref())? {
         Some(found) => found,
-        None => backup::check(&check.key.storage(dir, secret.as_ref())?)?,
+        None => backup::check(&check.source.storage(dir, secret.as_ref())?)?,
     };
     let mut out = std::io::stdout().lock();
     for problem in &found.problems {

@@ -1,6 +1,7 @@
 //! `ndb cluster`: creates a cluster, shows it, and changes its members.
 
 pub mod local;
+mod split;
 mod status;
 
 use std::io::Write;
@@ -52,6 +53,11 @@ enum Action {
         /// The node's number
         node: u64,
     },
+    /// Add or remove a Raft group
+    #[command(subcommand)]
+    Group(GroupAction),
+    /// Make read replicas a new Raft group that takes databases along, and print its number
+    Split(split::Options),
     /// Replace the certificates and the join token, so that removed nodes stay out, and print the new token
     RotateKeys,
     /// Transfer leadership to another node
@@ -66,6 +72,37 @@ enum Action {
         /// Accept the loss of commits that only the lost nodes had
         #[arg(long, required = true)]
         accept_data_loss: bool,
+        /// Put this node, or a restored directory, back as its group into the cluster that has a node at this address
+        #[arg(long, value_name = "ADDRESS", requires = "join_token")]
+        join: Option<String>,
+        /// The cluster's join token
+        #[arg(
+            long,
+            value_name = "TOKEN",
+            env = "NODEDB_JOIN_TOKEN",
+            hide_env_values = true
+        )]
+        join_token: Option<String>,
+        /// Fail unless the data is that of this group
+        #[arg(long, requires = "join")]
+        group: Option<u16>,
+        /// After all groups are lost: make this node or restored directory group 0 again, so that the others can follow with --join
+        #[arg(long, conflicts_with = "join")]
+        keep_groups: bool,
+        /// Leave a cluster of several groups for good, and keep only the databases of this node's group
+        #[arg(long, conflicts_with_all = ["join", "keep_groups"])]
+        leave: bool,
+    },
+}
+
+#[derive(Subcommand)]
+enum GroupAction {
+    /// Add an empty group, and print its number
+    Add,
+    /// Remove a group that has no databases
+    Remove {
+        /// The group's number
+        group: u16,
     },
 }
 
@@ -78,6 +115,10 @@ pub fn run(arguments: Cluster) -> Result<()> {
     let options = &arguments.key;
     let unlocked = match arguments.action {
         Action::Local(_) | Action::Init { .. } | Action::Status { .. } => None,
+        Action::Recover { join: Some(_), .. }
+        | Action::Recover {
+            keep_groups: true, ..
+        } => None,
         // The commands themselves say that it is no node's directory.
         _ if !cluster::is_member(dir) => None,
         _ => options.unlock(dir)?,
@@ -93,11 +134,32 @@ pub fn run(arguments: Cluster) -> Result<()> {
         Action::Remove { node } => {
             cluster::remove(dir, key, node)?;
             writeln!(out, "node {node} is removed")?;
+            let place = match cluster::group(dir, key)? {
+                0 => "",
+                _ => " on a node of group 0",
+            };
             writeln!(
                 std::io::stderr(),
-                "Its data directory still has the cluster's keys. Run ndb cluster rotate-keys to replace them."
+                "Its data directory still has the cluster's keys. Run ndb cluster rotate-keys{place} to replace them."
             )?;
         }
+        Action::Group(GroupAction::Add) => {
+            let group = cluster::add_group(dir, key)?;
+            writeln!(out, "group {group}")?;
+            writeln!(
+                std::io::stderr(),
+                "Start each of its nodes with ndb serve --join ADDRESS:6434 --join-token TOKEN --group {group}."
+            )?;
+        }
+        Action::Group(GroupAction::Remove { group }) => {
+            cluster::remove_group(dir, key, group)?;
+            writeln!(out, "group {group} is removed")?;
+            writeln!(
+                std::io::stderr(),
+                "Stop its nodes and erase their data directories, which have the cluster's keys."
+            )?;
+        }
+        Action::Split(options) => split::run(dir, key, options)?,
         Action::RotateKeys => rotate_keys(dir, key)?,
         Action::Transfer { node } => {
             writeln!(out, "node {} leads", cluster::transfer(dir, key, node)?)?
@@ -106,7 +168,33 @@ pub fn run(arguments: Cluster) -> Result<()> {
             cluster::set_password(dir, key, login::new_password(OWNER)?)?;
             writeln!(out, "the password of {OWNER} is set")?;
         }
-        Action::Recover { .. } => print_token(&cluster::recover(dir, key)?)?,
+        Action::Recover {
+            join: Some(address),
+            join_token: Some(token),
+            group,
+            ..
+        } => {
+            let secret = options.secret(dir)?;
+            let group = cluster::replace_group(dir, secret.as_ref(), (&address, &token), group)?;
+            writeln!(out, "this node is now the only node of group {group}")?;
+        }
+        Action::Recover {
+            keep_groups: true, ..
+        } => {
+            let token = cluster::rebuild(dir, options.secret(dir)?.as_ref())?;
+            writeln!(out, "{token}")?;
+            writeln!(
+                std::io::stderr(),
+                "This is the new join token. Start this node with ndb serve. Then put each other group back with\n\
+                 ndb cluster recover --accept-data-loss --join ADDRESS:6434 --join-token TOKEN."
+            )?;
+        }
+        Action::Recover { leave, .. } => {
+            if !leave {
+                cluster::check_single_group(dir, unlocked.as_ref())?;
+            }
+            print_token(&cluster::recover(dir, key)?)?
+        }
     }
     Ok(())
 }
@@ -124,6 +212,12 @@ fn rotate_keys(data_dir: &Path, key: Option<&Key>) -> Result<()> {
         writeln!(
             notes,
             "Node {node} has not taken the new keys yet. It does so when it has caught up."
+        )?;
+    }
+    for group in rotation.waiting_groups {
+        writeln!(
+            notes,
+            "Group {group} has not taken the new keys yet. It works alone, and accepts the old token, until group 0 reaches it."
         )?;
     }
     Ok(())

@@ -47,7 +47,7 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::exit::Exit;
 use crate::{guard, login};
-pub use end_users::BUDGET_BLOCK;
+pub use end_users::{BUDGET_BLOCK, change_of_budget};
 use item::Catalog;
 use object::Object;
 use schema::{Schema, Table};

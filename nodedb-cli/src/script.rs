@@ -8,8 +8,9 @@ use bytes::Bytes;
 use clap::Args;
 use futures::SinkExt;
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 
-use crate::dump::told;
+use crate::dump::{change_of_budget, told};
 use crate::exit::Exit;
 use crate::{login, split};
 
@@ -97,7 +98,7 @@ impl<R: Read> Script<R> {
                 let done = if copies_in(statement) {
                     self.copy(client, statement).await?
                 } else {
-                    client.simple_query(statement).await.map(drop)
+                    execute(client, statement).await
                 };
                 if let Err(error) = done {
                     // In a transaction block, every further statement fails too.
@@ -162,6 +163,20 @@ impl<R: Read> Script<R> {
         }
         let done = sink.finish().await;
         Ok(done.map(|rows| self.rows += rows))
+    }
+}
+
+/// Runs one statement of a script. Outside of Raft group 0 a block cannot change a role, so the change of a dump's budget is
+/// then sent by itself.
+async fn execute(client: &Client, statement: &str) -> Result<(), tokio_postgres::Error> {
+    match client.simple_query(statement).await {
+        Err(error)
+            if error.code() == Some(&SqlState::FEATURE_NOT_SUPPORTED)
+                && let Some(change) = change_of_budget(statement) =>
+        {
+            client.simple_query(&change).await.map(drop)
+        }
+        done => done.map(drop),
     }
 }
 

@@ -142,6 +142,9 @@ fn announce(node: &Node) -> Result<()> {
     if let Some((id, address)) = node.membership() {
         write!(out, " node={id} peer={address}")?;
     }
+    if node.group() != 0 {
+        write!(out, " group={}", node.group())?;
+    }
     writeln!(out)?;
     // Programs read the line above, and some close the pipe after it.
     if out.is_terminal() {

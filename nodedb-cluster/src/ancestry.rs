@@ -34,7 +34,7 @@ use crate::tenures::Tenures;
 use crate::types::{Entry, LeaderId, LogId, NodeId, Vote, invalid, lock};
 use crate::version::ANCESTRY;
 
-const FILE: &str = "ancestry";
+pub const FILE: &str = "ancestry";
 /// The runs that a node keeps. An earlier one that another node remembers counts as an ancestor.
 const RUNS_MAX: usize = 32;
 

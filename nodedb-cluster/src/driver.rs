@@ -18,9 +18,10 @@ use openraft::{EntryPayload, ServerState};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::ancestry::OUTDATED;
+use crate::departure::Departure;
 use crate::history::contradicted;
 use crate::identity::random;
-use crate::link::{Body, Command, Link};
+use crate::link::{Body, Command, Link, Sequence, SplitEntry};
 use crate::roles::Roles;
 use crate::shared::{Event, LEASE, Shared};
 use crate::types::{Entry, LeaderId, NodeId, Position, lock};
@@ -41,6 +42,8 @@ pub enum Order {
     /// one. The oneshot channel is signalled afterwards.
     HandOver(Option<NodeId>, oneshot::Sender<()>),
     Check,
+    /// Proposes the entry of a split. The sender is dropped afterwards, or when the tenure is over.
+    Split(SplitEntry, oneshot::Sender<()>),
 }
 
 pub struct Driver {
@@ -56,6 +59,12 @@ pub struct Driver {
     leader: Option<LeaderId>,
     /// Whether each proposal in flight is accepted.
     proposals: FuturesUnordered<BoxFuture<'static, bool>>,
+    /// Held until the entry of a split is proposed.
+    splitting: Option<oneshot::Sender<()>>,
+    /// Whether this node has reached the entry at which it leaves its group. It delivers nothing more then.
+    has_left: bool,
+    /// The server gets this when the cores have made all earlier entries durable.
+    departure: Option<Departure>,
     has_offered: bool,
     has_told_over: bool,
     /// When the node's health was last looked at.
@@ -75,6 +84,9 @@ impl Driver {
             unfed: VecDeque::new(),
             leader: None,
             proposals: FuturesUnordered::new(),
+            splitting: None,
+            has_left: false,
+            departure: None,
             has_offered: false,
             has_told_over: false,
             looked: Instant::now(),
@@ -96,7 +108,7 @@ impl Driver {
                 break Err(error);
             }
             let is_awaited = shared.progress.waiters.load(Ordering::Relaxed) > 0;
-            let is_urgent = self.link.fed() < last && !self.is_over()
+            let is_urgent = self.link.fed() < last && !self.is_over() && !self.has_left
                 || is_awaited && self.link.applied() < self.link.fed();
             let soon = tokio::time::Instant::now() + POLL_SOON;
             if is_urgent && timer.deadline() > soon {
@@ -156,6 +168,12 @@ impl Driver {
         }
         self.link.ring();
         self.publish();
+        if self.is_over() || !self.link.wants_split() {
+            self.splitting = None;
+        }
+        if let Some(departure) = self.departure.take_if(|_| self.link.is_settled()) {
+            self.shared.host.tell(Event::Split(Box::new(departure)));
+        }
         if self.is_over() && !std::mem::replace(&mut self.has_told_over, true) {
             self.shared.host.tell(Event::TenureOver);
         }
@@ -163,7 +181,7 @@ impl Driver {
     }
 
     async fn feed(&mut self, committed: u64) -> io::Result<()> {
-        if self.link.faults.feed_nothing {
+        if self.link.faults.feed_nothing || self.has_left {
             return Ok(());
         }
         if self.unfed.is_empty() && self.link.fed() < committed && !self.is_over() {
@@ -194,6 +212,14 @@ impl Driver {
                 self.unfed.clear();
                 break;
             }
+            // The position never passes this entry, so a restart meets it again.
+            if let Some(split) = command.and_then(|command| self.link.split_in(command))
+                && let Some(departure) = self.departure_at(split)
+            {
+                (self.has_left, self.departure) = (true, Some(departure));
+                self.unfed.clear();
+                break;
+            }
             // Before the cores can apply it: a read point must cover what they have applied.
             progress.fed.store(index, Ordering::SeqCst);
             // The hashes of `CHECK CLUSTER` depend on the version.
@@ -213,6 +239,13 @@ impl Driver {
         let replica = &self.link.ends().replica;
         replica.activate_version(self.position.version());
         Ok(())
+    }
+
+    /// Returns `None` unless this node leaves in the split whose entry is the next one.
+    fn departure_at(&self, split: (SplitEntry, Sequence)) -> Option<Departure> {
+        let (shared, own) = (&self.shared, &self.shared.profile);
+        let address_of = |node| shared.address_of(node);
+        Departure::at((own.group, own.node), address_of, &self.position, split)
     }
 
     fn publish(&mut self) {
@@ -353,6 +386,10 @@ impl Driver {
                 let _ = done.send(());
             }
             Order::Check => self.link.want_check(),
+            Order::Split(split, proposed) => {
+                self.link.want_split(split);
+                self.splitting = Some(proposed);
+            }
         }
         Ok(())
     }

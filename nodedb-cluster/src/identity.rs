@@ -1,7 +1,7 @@
 //! Who a node is: its number, and its certificate from the cluster's own authority.
 //!
 //! Every node has the authority's key, because any of them may lead when another joins. A certificate names the
-//! cluster and the node, so TLS alone keeps a node from talking to another one than it meant. Certificates do not
+//! cluster, the group and the node, so TLS alone keeps a node from talking to another one than it meant. Certificates do not
 //! expire, so that no clock can split a cluster. [`crate::keyring`] replaces them.
 
 use std::fs::{self, File, OpenOptions};
@@ -36,9 +36,22 @@ const GENERATION_PREFIX: &str = "ndb-keys-";
 /// A joining node names this generation, which stands for the newest.
 pub const ANY_GENERATION: Generation = 0;
 
+/// The number of a Raft group. A cluster begins as group 0.
+pub type GroupId = u16;
+
+/// A Raft group with one Raft log. The generation rises when a recovered node replaces a lost group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Incarnation {
+    pub group: GroupId,
+    pub generation: u32,
+}
+
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Identity {
     pub cluster: u64,
+    /// The keyring stores it, because the encoding of an identity is older than groups.
+    #[serde(skip)]
+    pub group: Incarnation,
     pub node: NodeId,
     /// The certificate of the cluster's certificate authority. All certificates and keys of an identity are in DER.
     pub authority: Vec<u8>,
@@ -78,10 +91,14 @@ pub fn generation_of(protocol: &[u8]) -> Option<Generation> {
     number.strip_prefix(GENERATION_PREFIX)?.parse().ok()
 }
 
-/// Returns the TLS server name in a node's certificate. With `node` 0, the name matches any member of the cluster, because
-/// every certificate also carries that name.
-pub fn server_name(cluster: u64, node: NodeId) -> ServerName<'static> {
-    let name = format!("node-{node}.cluster-{cluster:016x}.invalid");
+/// Returns the TLS server name in a node's certificate. With `node` 0, the name matches any member of the group, because
+/// every certificate also carries that name. With the default group too, it matches any node of the cluster.
+pub fn server_name(cluster: u64, group: Incarnation, node: NodeId) -> ServerName<'static> {
+    let group = match (group.group, group.generation) {
+        (0, 0) => String::new(),
+        (group, generation) => format!("group-{group}-{generation}."),
+    };
+    let name = format!("node-{node}.{group}cluster-{cluster:016x}.invalid");
     ServerName::try_from(name).expect("it is a host name")
 }
 
@@ -105,6 +122,7 @@ impl Identity {
         let authority = authority_parameters(cluster).self_signed(&key);
         Ok(Identity {
             cluster,
+            group: Incarnation::default(),
             node: 0,
             authority: authority.map_err(invalid)?.der().to_vec(),
             authority_key: key.serialize_der(),
@@ -119,7 +137,10 @@ impl Identity {
         let issue = || {
             let authority_key = KeyPair::try_from(&self.authority_key[..])?;
             let issuer = Issuer::new(authority_parameters(self.cluster), authority_key);
-            let names = [node, 0].map(|node| server_name(self.cluster, node).to_str().into_owned());
+            let all = [(self.group, node), (self.group, 0), Default::default()];
+            let names = all.map(|(group, node)| server_name(self.cluster, group, node));
+            let mut names = Vec::from(names.map(|name| name.to_str().into_owned()));
+            names.dedup();
             let key = KeyPair::generate()?;
             let certificate = CertificateParams::new(names)?.signed_by(&key, &issuer)?;
             Ok::<_, rcgen::Error>((certificate.der().to_vec(), key.serialize_der()))
@@ -131,6 +152,16 @@ impl Identity {
             key,
             ..self.clone()
         })
+    }
+
+    /// The certificate authority and the join secret alone, as [`Identity::authority`] has made them.
+    pub fn without_node(&self) -> Identity {
+        Identity {
+            node: 0,
+            certificate: Vec::new(),
+            key: Vec::new(),
+            ..self.clone()
+        }
     }
 
     pub fn fingerprint(&self) -> String {
@@ -153,9 +184,14 @@ impl Identity {
         hash(secret) == hash(&self.join_secret)
     }
 
-    /// Whether a verified certificate belongs to the member `node` of this cluster.
-    pub fn is_of(&self, certificate: &CertificateDer<'_>, node: NodeId) -> bool {
-        let name = server_name(self.cluster, node);
+    /// Whether a verified certificate belongs to the member `node` of a group of this cluster.
+    pub fn is_of(
+        &self,
+        certificate: &CertificateDer<'_>,
+        group: Incarnation,
+        node: NodeId,
+    ) -> bool {
+        let name = server_name(self.cluster, group, node);
         let parsed = ParsedCertificate::try_from(certificate);
         parsed.is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
     }

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ServerConfig;
 
-use crate::identity::{FILE, Identity, read_sealed, write_sealed};
+use crate::identity::{FILE, Identity, Incarnation, read_sealed, write_sealed};
 use crate::types::{Members, NodeId, decode, encode, invalid};
 use crate::version::{Generation, NodeRecord, Offer};
 
@@ -48,6 +48,21 @@ pub struct Keyring {
     /// The membership that has changed the keyring last. A start may know only an earlier one, without the fingerprints of
     /// the members that still have older keys.
     followed: Members,
+    /// The file has it after the other fields, unless the node is in the first generation of group 0.
+    #[serde(skip)]
+    pub home: Home,
+}
+
+/// The group of a node, and the addresses that it needs before it has a catalog.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Home {
+    pub group: Incarnation,
+    /// The nodes of group 0 when this group was founded. For group 0, nodes of other groups.
+    pub seeds: Vec<String>,
+    /// The member that has admitted this node. The address of `--join` may be in another group.
+    pub contact: Option<String>,
+    /// Whether this group 0 was recovered without another group, so that its own directory is the newest.
+    pub keeps_directory: bool,
 }
 
 impl Keyring {
@@ -59,16 +74,58 @@ impl Keyring {
             older: Vec::new(),
             since,
             followed: Members::default(),
+            home: Home::default(),
         }
+    }
+
+    /// Issues the keys of a node that begins another group of this cluster. Its first membership is the Raft entry 1.
+    pub fn for_group(
+        &self,
+        group: Incarnation,
+        node: NodeId,
+        seeds: Vec<String>,
+    ) -> io::Result<Keyring> {
+        assert!(node > 0, "the number 0 stands for any node");
+        let home = Home {
+            group,
+            seeds,
+            ..Home::default()
+        };
+        let first = Keyring {
+            generation: self.generation,
+            ..Keyring::first(self.newest.clone(), 0)
+        };
+        first.at_home(home).issue(node)
+    }
+
+    /// Adds what the encoding of a keyring leaves out.
+    pub fn at_home(mut self, home: Home) -> Keyring {
+        let older = self.older.iter_mut().map(|(_, identity)| identity);
+        for identity in older.chain([&mut self.newest]) {
+            identity.group = home.group;
+        }
+        Keyring { home, ..self }
+    }
+
+    /// Makes the keyring ignore the memberships before the Raft entry `since`.
+    pub fn beginning_at(self, since: u64) -> Keyring {
+        Keyring { since, ..self }
     }
 
     pub fn read(dir: &Path, key: Option<&Key>) -> io::Result<Keyring> {
         let path = dir.join(FILE);
+        if let Ok((keyring, home)) = read_sealed::<(Keyring, Home)>(&path, key) {
+            return Ok(keyring.at_home(home));
+        }
         read_sealed(&path, key).or_else(|_| Ok(Keyring::first(read_sealed(&path, key)?, 0)))
     }
 
     pub fn write(&self, dir: &Path, key: Option<&Key>) -> io::Result<()> {
-        write_sealed(&dir.join(FILE), key, self)
+        if self.home.group == Incarnation::default() {
+            write_sealed(&dir.join(FILE), key, self)
+        } else {
+            write_sealed(&dir.join(FILE), key, &(self, &self.home))
+        }
     }
 
     /// All generations, newest first.
@@ -111,13 +168,15 @@ impl Keyring {
         for (&generation, offer) in offers {
             if generation > next.generation {
                 let authority = URL_SAFE_NO_PAD.decode(&offer.0).map_err(invalid)?;
-                let own = decode::<Identity>(&authority)?.issue(self.newest.node)?;
+                let mut authority = decode::<Identity>(&authority)?;
+                authority.group = self.home.group;
+                let own = authority.issue(self.newest.node)?;
                 let before = std::mem::replace(&mut next.newest, own);
                 next.older.push((next.generation, before));
                 next.generation = generation;
             }
         }
-        let oldest = oldest_in_use(records());
+        let oldest = oldest_in_use(records()).min(oldest_replaced(records()));
         next.older.retain(|(generation, _)| *generation >= oldest);
         assert!(
             next.older.iter().all(|(older, _)| *older < next.generation),
@@ -160,6 +219,12 @@ fn oldest_in_use<'a>(records: impl Iterator<Item = &'a NodeRecord>) -> Generatio
     own.min().unwrap_or(FIRST_GENERATION)
 }
 
+/// The oldest generation whose successor is still offered. Group 0 offers one until the other groups have it too.
+fn oldest_replaced<'a>(records: impl Iterator<Item = &'a NodeRecord>) -> Generation {
+    let offered = records.flat_map(|record| record.offers.keys()).min();
+    offered.map_or(Generation::MAX, |offered| offered.saturating_sub(1))
+}
+
 /// The newest generation that a membership has or offers.
 pub fn newest_in(members: &Members) -> Generation {
     let records = members.nodes().map(|(_, record)| record);
@@ -168,9 +233,10 @@ pub fn newest_in(members: &Members) -> Generation {
 }
 
 /// Adds the fingerprints that the members have reported to their records, and takes out what no member needs any more.
-/// A fingerprint is never replaced.
+/// A fingerprint is never replaced. Other groups still have the generation `needed`.
 pub fn settle(
     records: &mut BTreeMap<NodeId, NodeRecord>,
+    needed: Generation,
     reported: impl Fn(NodeId) -> BTreeMap<Generation, String>,
 ) {
     for (node, record) in records.iter_mut() {
@@ -178,7 +244,8 @@ pub fn settle(
             record.certificates.entry(generation).or_insert(fingerprint);
         }
     }
-    let oldest = oldest_in_use(records.values());
+    let needed = needed.max(oldest_replaced(records.values()));
+    let oldest = oldest_in_use(records.values()).min(needed);
     for record in records.values_mut() {
         record.certificates.retain(|known, _| *known >= oldest);
         record.offers.retain(|offered, _| *offered > oldest);
@@ -330,7 +397,9 @@ mod tests {
         };
         let mut records = BTreeMap::from([(1, record.clone()), (2, record)]);
         let report = |records: &mut BTreeMap<NodeId, NodeRecord>, all: [&Keyring; 2]| {
-            settle(records, |node| all[node as usize - 1].fingerprints());
+            settle(records, Generation::MAX, |node| {
+                all[node as usize - 1].fingerprints()
+            });
             membership(records)
         };
         report(&mut records, [&first, &away]);

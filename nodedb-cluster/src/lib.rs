@@ -12,8 +12,10 @@
 //! | `catch_up` | keeps the log that such a node needs |
 //! | `monitor`, `lag`, `roles` | health, the truncation of the log, and changes of the members |
 //! | `ancestry`, `greeting`, `history`, `tenures` | keep older copies, clones and other histories of a node out |
-//! | `stall`, `tunnels` | notice entries and relayed clients that make no progress |
-//! | `keyring`, `rotation` | the generations of the cluster's keys, and their replacement |
+//! | `stall`, `tunnels`, `keepalive` | notice entries and relayed clients that make no progress |
+//! | `keyring`, `rotation`, `key_delivery` | the generations of the cluster's keys, and their replacement in one group and in all |
+//! | `groups` | requests between the Raft groups of a cluster, and how a node gets into a group |
+//! | [`split`], `departure` | how read replicas become a new group |
 //! | [`version`] | the versions of a cluster, for rolling upgrades |
 //! | [`admin`] | what `ndb cluster` does |
 
@@ -21,8 +23,12 @@ pub mod admin;
 mod ancestry;
 mod catch_up;
 mod check;
+mod departure;
 mod driver;
+mod groups;
 mod identity;
+mod keepalive;
+mod key_delivery;
 mod keyring;
 mod lag;
 pub mod link;
@@ -33,6 +39,7 @@ mod raft;
 mod raft_log;
 mod rotation;
 mod serve;
+pub mod split;
 mod staging;
 mod stall;
 mod tenures;
@@ -46,10 +53,14 @@ mod wire;
 use raft::{greeting, history, machine, roles, shared, snapshot};
 
 pub use self::raft_log::LogTail;
-pub use node::{Cluster, ClusterConfig, Handle};
-pub use shared::{Event, Host};
+pub use departure::{Departure, Origin};
+pub use groups::Route;
+pub use identity::{GroupId, Incarnation};
+pub use key_delivery::{ListedGroup, ListedNode};
+pub use node::{Cluster, ClusterConfig, Handle, Relayed};
+pub use shared::{Admission, Applicant, Event, Host};
 pub use snapshot::{Install, SnapshotFiles};
-pub use wire::{ClientAddresses, FilePiece, Rotation};
+pub use wire::{ClientAddresses, FilePiece, Foreign, Rotation};
 
 /// The folder of a data directory that has the Raft log and the node's identity.
 pub const FOLDER: &str = "raft";

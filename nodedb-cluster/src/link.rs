@@ -63,6 +63,18 @@ pub enum Body {
     Check,
     /// WAL records as in [`Body::Records`], compressed with Snappy. It needs cluster version 4.
     Compressed(Blob),
+    /// The point at which the read replicas that leave in a split stop following. Other nodes pass it. It needs cluster
+    /// version 9.
+    Split(SplitEntry),
+}
+
+/// Names the split to which an entry [`Body::Split`] belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SplitEntry {
+    /// The id of the split in its source's catalog.
+    pub id: u64,
+    /// The Raft group that the replicas become.
+    pub group: u16,
 }
 
 impl Body {
@@ -89,7 +101,7 @@ impl Body {
                 let plain = plain.map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e));
                 plain.map(Into::into)
             }
-            Body::Check => Ok(bytes::Bytes::new()),
+            Body::Check | Body::Split(_) => Ok(bytes::Bytes::new()),
         }
     }
 }
@@ -163,6 +175,7 @@ struct Tenure {
     gathered: Vec<u8>,
     gathered_counts: Vec<u32>,
     wants_check: bool,
+    wanted_split: Option<SplitEntry>,
 }
 
 /// A delivered entry that some core may not have applied.
@@ -327,6 +340,33 @@ impl Link {
         self.unapplied.push_back(unapplied);
     }
 
+    /// Looks at the next entry without delivering it. If it is a [`Body::Split`] that counts (R3), this returns the split, and
+    /// the sequence with which the new group's log begins. So that group's commit clock begins above the entry's ceiling.
+    pub fn split_in(&self, command: &Command) -> Option<(SplitEntry, Sequence)> {
+        match *command {
+            Command::Step {
+                tenure,
+                number,
+                ceiling,
+                body: Body::Split(split),
+                ..
+            } if self.sequence.expects(tenure, number) => {
+                let sequence = Sequence {
+                    tenure,
+                    number,
+                    ceiling: ceiling.max(self.sequence.ceiling),
+                };
+                Some((split, sequence))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the cores' WALs hold all that was delivered, so that a start needs none of these entries again.
+    pub fn is_settled(&self) -> bool {
+        self.resumable == self.fed
+    }
+
     fn is_expected(&self, tenure: u64, number: u64) -> bool {
         self.sequence.expects(tenure, number) || self.faults.ignore_numbers
     }
@@ -382,7 +422,7 @@ impl Link {
                 let records = records.expect("TLS or the log's checksum has protected the entry");
                 return self.deliver_records(index, &records.into());
             }
-            (Body::Records(_), None) => {}
+            (Body::Records(_), None) | (Body::Split(_), _) => {}
         }
         0
     }
@@ -466,6 +506,7 @@ impl Link {
             gathered: Vec::new(),
             gathered_counts: vec![0; self.delivered.len()],
             wants_check: false,
+            wanted_split: None,
         });
         let ceiling = self.ceiling(wall_ms);
         Command::Begin {
@@ -486,6 +527,18 @@ impl Link {
     /// leader.
     pub fn want_check(&mut self) {
         self.tenure.iter_mut().for_each(|t| t.wants_check = true);
+    }
+
+    /// Requests an entry [`Body::Split`], after all that the cores have proposed. Does nothing without a tenure.
+    pub fn want_split(&mut self, split: SplitEntry) {
+        if let Some(tenure) = &mut self.tenure {
+            tenure.wanted_split = Some(split);
+        }
+    }
+
+    /// Whether a requested entry [`Body::Split`] has yet to be proposed.
+    pub fn wants_split(&self) -> bool {
+        self.tenure.iter().any(|t| t.wanted_split.is_some())
     }
 
     /// Reads the cores' messages, and buffers their proposed WAL records for the next Raft entry until that entry is full.
@@ -536,7 +589,8 @@ impl Link {
         let is_due = match tenure.in_flight.len() {
             0 => {
                 let is_low = soon >= tenure.ceiling || self.clock.now().0 >= tenure.ceiling;
-                is_low || tenure.wants_check || tenure.gathered_counts.iter().any(|n| *n > 0)
+                let is_wanted = tenure.wants_check || tenure.wanted_split.is_some();
+                is_low || is_wanted || tenure.gathered_counts.iter().any(|n| *n > 0)
             }
             IN_FLIGHT_MAX.. => false,
             _ => tenure.gathered.len() >= self.eager_bytes,
@@ -555,6 +609,8 @@ impl Link {
         let mut counts = vec![0; self.delivered.len()];
         let body = if std::mem::take(&mut tenure.wants_check) {
             Body::Check
+        } else if let Some(split) = tenure.wanted_split.take_if(|_| tenure.gathered.is_empty()) {
+            Body::Split(split)
         } else {
             std::mem::swap(&mut counts, &mut tenure.gathered_counts);
             let records = std::mem::take(&mut tenure.gathered);

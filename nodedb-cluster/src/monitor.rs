@@ -258,7 +258,8 @@ async fn truncate_log(shared: &Shared, members: &[Member], bytes_max: u64) {
     }
 }
 
-async fn change(shared: &Shared, change: ChangeMembers<NodeId, NodeRecord>) -> bool {
+/// Commits a change of the membership. Returns false if this node has stopped being the leader.
+pub async fn change(shared: &Shared, change: ChangeMembers<NodeId, NodeRecord>) -> bool {
     assert!(
         shared.changing.try_lock().is_err(),
         "the caller holds the lock"

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::flow::Flow;
 use nodedb_bridge::replica::{Difference, NO_MAJORITY, NodeInfo, RaftEnds};
@@ -19,17 +20,21 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::ancestry::Ancestry;
 use crate::driver::{Driver, Order};
-use crate::identity::{ADDRESS_FILE, random, write_file};
+use crate::groups::{Links, Route};
+use crate::identity::{ADDRESS_FILE, Incarnation, random, write_file};
+use crate::keepalive::Dial;
 use crate::keyring::{Keyring, Trust};
-use crate::link::{Faults, Link};
+use crate::link::{Faults, Link, SplitEntry};
 use crate::machine::Machine;
 use crate::raft_log::RaftLog;
 use crate::shared::{Cores, Event, Host, LEASE, Profile, Progress, Raft, STATUS_AGE_MAX, Shared};
 use crate::transport::{Client, Network};
 use crate::types::{NodeId, lock};
 use crate::version::too_old;
-use crate::wire::{self, ClientAddresses, Member, Purpose, Request, Response, Rotation, Stream};
-use crate::{check, greeting, monitor, rotation, serve, snapshot};
+use crate::wire::{
+    self, ClientAddresses, Foreign, Member, Purpose, Request, Response, Rotation, Stream,
+};
+use crate::{check, greeting, key_delivery, monitor, rotation, serve, snapshot};
 
 /// The interval between heartbeats. Several fit into a lease, so a late one does not end the tenure.
 const HEARTBEAT_MS: u64 = 200;
@@ -69,12 +74,24 @@ pub struct Cluster {
 /// A handle to the cluster for listeners and sessions. It can be used from any runtime.
 #[derive(Clone)]
 pub struct Handle {
-    shared: Arc<Shared>,
-    runtime: runtime::Handle,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) runtime: runtime::Handle,
     orders: Arc<Mutex<Option<mpsc::Sender<Order>>>>,
     /// The connection for read points, and the last one with the time at which it was asked for.
     reads: Arc<tokio::sync::Mutex<Reads>>,
     checking: Arc<tokio::sync::Mutex<()>>,
+    links: Arc<Links>,
+}
+
+/// A connection on which another node relays a client to this one.
+pub struct Relayed {
+    pub stream: Stream,
+    /// The user of the stream must count its bytes here.
+    pub flow: Arc<Flow>,
+    /// The group of the other node, unless it is this node's. The directory must still admit it.
+    pub other_group: Option<Incarnation>,
+    /// Completes when the other node stops answering or is removed.
+    pub lost: BoxFuture<'static, ()>,
 }
 
 #[derive(Default)]
@@ -147,6 +164,7 @@ fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
     }
     keyring.check(&saved.members)?;
     let (cluster, node) = (keyring.newest.cluster, keyring.newest.node);
+    let group = keyring.home.group;
     let ancestry = Ancestry::open(&dir, &keyring.newest, &log)?;
     let progress = Progress::default();
     let inherited = log.last_log_id().map_or(0, |id| id.index);
@@ -159,6 +177,7 @@ fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
         ancestry,
         profile: Profile {
             cluster,
+            group,
             node,
             process: u64::from_le_bytes(random()?),
             started: Instant::now(),
@@ -177,6 +196,7 @@ fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
         cores: Mutex::default(),
         progress,
         tunnels: Default::default(),
+        keepalives: Default::default(),
         peers: Mutex::default(),
         snapshots: snapshot::Transfers::new(&config.data_dir),
         handed_over: Mutex::default(),
@@ -219,6 +239,9 @@ async fn start_tasks(shared: &Arc<Shared>, config: ClusterConfig) -> io::Result<
     tokio::spawn(greeting::keep_ancestry(shared.clone()));
     tokio::spawn(greeting::announce(shared.clone(), config.contact));
     tokio::spawn(rotation::follow(shared.clone()));
+    if shared.profile.group.group == 0 {
+        tokio::spawn(key_delivery::run(shared.clone()));
+    }
     Ok(())
 }
 
@@ -238,6 +261,7 @@ impl Cluster {
                 orders: Arc::default(),
                 reads: Arc::default(),
                 checking: Arc::default(),
+                links: Arc::default(),
             };
             let (stop, stopped) = oneshot::channel();
             let thread = std::thread::Builder::new().name("ndb-raft".to_owned());
@@ -340,6 +364,15 @@ impl Cluster {
         let _ = over.blocking_recv();
     }
 
+    /// Proposes the entry at which the replicas of a split leave, after all that the cores have proposed so far. It returns
+    /// when that is done, or when the tenure is over.
+    pub fn log_split(&self, split: SplitEntry) {
+        let (proposed, waited) = oneshot::channel();
+        self.order(Order::Split(split, proposed));
+        // Nothing is ever sent.
+        let _ = waited.blocking_recv();
+    }
+
     /// Disconnects the cores from Raft. If this node leads, its tenure as leader ends.
     pub fn detach(&mut self) {
         let cores = lock(&self.handle.shared.cores).take();
@@ -352,10 +385,9 @@ impl Cluster {
             (self.handle.shared.ancestry).note_lsns(cores.replica.durable_lsns());
         }
     }
-}
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
+    /// Stops Raft and closes its log. Dropping the value does that too.
+    pub fn stop(&mut self) {
         self.detach();
         // The successor may need this node's vote, and its last entries.
         let (shared, began) = (&self.handle.shared, Instant::now());
@@ -371,6 +403,12 @@ impl Drop for Cluster {
             // As above.
             let _ = thread.join();
         }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.stop();
     }
 }
 
@@ -424,7 +462,7 @@ impl Handle {
     ///
     /// The connection counts as an answer, so the wait lasts at least three seconds. If the node has restarted, the last
     /// answer of its old process may expire before the new process gives its first one.
-    pub async fn node_lost(&self, node: NodeId) {
+    async fn node_lost(&self, node: NodeId) {
         // reason: an answer is valid for this long.
         tokio::time::sleep(STATUS_AGE_MAX).await;
         let mut view = self.shared.view.subscribe();
@@ -461,17 +499,33 @@ impl Handle {
         Ok((stream, flow))
     }
 
-    /// Accepts a connection on which a follower relays one of its clients (see [`Handle::dial_relay`]). Returns the stream,
-    /// its flow and the follower's node id. Fails unless the follower is a reachable cluster member.
-    pub async fn accept_relay(&self, socket: TcpStream) -> io::Result<(Stream, Arc<Flow>, NodeId)> {
+    /// Accepts a connection on which another node relays one of its clients (see [`Handle::dial_relay`] and
+    /// [`Handle::dial_group`]). Fails unless that node is a reachable member, or belongs to another group.
+    pub async fn accept_relay(&self, socket: TcpStream) -> io::Result<Relayed> {
         let shared = &self.shared;
         let greeted = wire::within(wire::CONNECT_MAX, serve::greet(shared, socket)).await?;
-        let shown = greeted.credential.filter(|shown| {
-            shared.trust().accepts(shown) && shared.view.borrow().reachable.contains(&shown.node)
-        });
-        let node = shown.ok_or(io::ErrorKind::PermissionDenied)?.node;
-        let flow = shared.tunnels.watch(node, &greeted.stream)?;
-        Ok((greeted.stream, flow, node))
+        let stream = greeted.stream;
+        let foreign = (greeted.foreign).filter(|from| from.group.group != self.group().group);
+        let (flow, lost) = if let Some(from) = foreign {
+            (shared.keepalives).watch(&self.runtime, from, &stream, None)?
+        } else {
+            let shown = greeted.credential.filter(|shown| {
+                shared.trust().accepts(shown)
+                    && shared.view.borrow().reachable.contains(&shown.node)
+            });
+            let (own, node) = (
+                self.clone(),
+                shown.ok_or(io::ErrorKind::PermissionDenied)?.node,
+            );
+            let lost: BoxFuture<'static, ()> = Box::pin(async move { own.node_lost(node).await });
+            (shared.tunnels.watch(node, &stream)?, lost)
+        };
+        Ok(Relayed {
+            stream,
+            flow,
+            other_group: foreign.map(|from| from.group),
+            lost,
+        })
     }
 
     /// Replaces the cluster's keys. Fails with 55000 if that is not possible now, and with 57P03 unless this node leads.
@@ -488,13 +542,11 @@ impl Handle {
             }
         };
         let answered = self.runtime.spawn(rotate).await.map_err(unavailable)?;
-        match answered.map_err(unavailable)? {
-            Response::Rotated(rotation) => Ok(rotation),
-            Response::Refused(why) => {
-                Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, why))
-            }
-            other => Err(unavailable(other.unexpected())),
-        }
+        let rotation = answered.map_err(unavailable)?.into_rotation();
+        rotation.map_err(|other| match *other {
+            Response::Refused(why) => Failure::new(SqlState::ObjectNotInPrerequisiteState, why),
+            other => unavailable(other.unexpected()),
+        })
     }
 
     /// Waits until this follower has applied every commit that was acknowledged before the call. Returns a timestamp at
@@ -579,6 +631,99 @@ impl Handle {
         };
         let checked = self.runtime.spawn(check).await.map_err(unavailable)?;
         checked.map_err(|error| unavailable(format!("the cluster was not checked: {error}")))
+    }
+}
+
+/// Ends a task when its caller stops waiting.
+struct Abort(tokio::task::AbortHandle);
+
+impl Drop for Abort {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// The other Raft groups of the cluster.
+impl Handle {
+    /// The id of the cluster, which all its groups share.
+    pub fn cluster_id(&self) -> u64 {
+        self.shared.profile.cluster
+    }
+
+    /// The Raft group of this node.
+    pub fn group(&self) -> Incarnation {
+        self.shared.profile.group
+    }
+
+    /// The newest generation of keys that a member of this group has confirmed, with the fingerprint of that certificate.
+    pub fn certificate_of(&self, node: NodeId) -> Option<(u32, String)> {
+        let members = self.shared.committed.borrow().members.clone();
+        let (generation, fingerprint) = members.get_node(&node)?.certificates.last_key_value()?;
+        Some((*generation, fingerprint.clone()))
+    }
+
+    /// Whether this is a group 0 that was recovered without another group, and so takes the directory from its own data.
+    pub fn keeps_directory(&self) -> bool {
+        self.shared.trust().keyring.home.keeps_directory
+    }
+
+    /// Runs work on the Raft thread, whose runtime has the connections.
+    async fn with_links<T: Send + 'static, F>(
+        &self,
+        work: impl FnOnce(Arc<Shared>, Arc<Links>) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let task = (self.runtime).spawn(work(self.shared.clone(), self.links.clone()));
+        let _abort = Abort(task.abort_handle());
+        task.await.map_err(unavailable)?
+    }
+
+    /// Sends a request to the control plane of a group's leader, and returns the answer. Fails with 57P03 if the request
+    /// was not delivered within 5 seconds, and with 40003 if the answer was lost. Dropping the future cancels the request.
+    pub async fn ask_group(&self, route: Route, request: Vec<u8>) -> Result<Vec<u8>> {
+        let ask = |shared: Arc<Shared>, links: Arc<Links>| async move {
+            links.ask(&shared, &route, request).await
+        };
+        self.with_links(ask).await
+    }
+
+    /// Returns the id and the address of a group's leader. Fails with 57P03 if none answers within 5 seconds.
+    pub async fn group_leader(&self, route: Route) -> Result<(NodeId, String)> {
+        let find = |shared: Arc<Shared>, links: Arc<Links>| async move {
+            links.leader(&shared, &route).await
+        };
+        self.with_links(find).await
+    }
+
+    /// Returns the members of a group, as the first of its nodes that answers knows them. Fails with 57P03 if none does.
+    pub async fn group_nodes(&self, route: Route) -> Result<Vec<NodeInfo>> {
+        let ask = |shared: Arc<Shared>, _| async move {
+            crate::groups::members(&shared, &route).await.map(describe)
+        };
+        self.with_links(ask).await
+    }
+
+    /// Opens a connection for one relayed client to a node of another group. The caller must count its bytes in the flow,
+    /// which breaks when that node stops answering.
+    pub async fn dial_group(
+        &self,
+        group: Incarnation,
+        node: NodeId,
+        address: String,
+    ) -> io::Result<(Stream, Arc<Flow>)> {
+        let shared = self.shared.clone();
+        let stream = (shared.dial_group(group, node, &address, Purpose::Relay)).await?;
+        let dial: Dial = Box::new(move || {
+            let (shared, address) = (shared.clone(), address.clone());
+            Box::pin(
+                async move { (shared.dial_group(group, node, &address, Purpose::Requests)).await },
+            )
+        });
+        let (keepalives, to) = (&self.shared.keepalives, Foreign { group, node });
+        let (flow, _) = keepalives.watch(&self.runtime, to, &stream, Some(dial))?;
+        Ok((stream, flow))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Replaces the keys of a running cluster (R11). [`crate::keyring`] has the steps.
 //!
 //! Each step is a committed membership or an atomic write of one node's keyring. So any leader continues a rotation,
-//! and a crash repeats at most one step.
+//! and a crash repeats at most one step. It begins in group 0, and [`crate::key_delivery`] carries it to the other groups.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,14 +11,13 @@ use std::time::{Duration, Instant};
 use openraft::ChangeMembers;
 
 use crate::identity::Identity;
+use crate::key_delivery::{self, ListedGroup, OFFERS_MAX};
 use crate::keyring::{self, Credential, Trust};
 use crate::shared::Shared;
 use crate::types::{Members, NodeId, lock};
 use crate::version::{Generation, KEY_ROTATION, NodeRecord};
-use crate::wire::{Response, Rotation};
+use crate::wire::{Foreign, Response, Rotation};
 
-/// The generations that may wait for an absent member. Each makes the membership larger.
-const OFFERS_MAX: usize = 4;
 /// How long a rotation waits for the members that answer, and the pause between two looks.
 const ROTATION_WAIT_MAX: Duration = Duration::from_secs(10);
 const ROTATION_POLL: Duration = Duration::from_millis(50);
@@ -80,7 +79,7 @@ fn settled_records(shared: &Shared) -> Option<Records> {
 }
 
 fn add_fingerprints(shared: &Shared, records: &mut Records) {
-    keyring::settle(records, |node| {
+    keyring::settle(records, key_delivery::oldest_needed(shared), |node| {
         if node == shared.id() {
             return shared.trust().keyring.fingerprints();
         }
@@ -118,16 +117,24 @@ fn is_rotating(records: &Records) -> bool {
     records.values().any(|record| !record.offers.is_empty())
 }
 
-/// Logs a new generation of keys, and waits until the members that answer have it. `from` is the certificate of the
-/// command's sender, or `None` for a statement on this node.
+/// Logs a new generation of keys, and waits until the members and the groups that answer have it. `from` is the certificate
+/// of the command's sender, or `None` for a statement on this node.
 pub async fn rotate(shared: &Shared, from: Option<&Credential>) -> io::Result<Response> {
-    let authority = Identity::authority(shared.profile.cluster)?;
+    // The answer has the new token, and only group 0 can tell its members from a node that it has removed.
+    if shared.profile.group.group != 0 {
+        return Ok(*refused("the keys can be replaced only in group 0"));
+    }
+    if let Some(refusal) = from.and_then(|from| shared.command_refusal(from)) {
+        return Ok(refusal);
+    }
+    let (authority, began) = (Identity::authority(shared.profile.cluster)?, Instant::now());
+    let led = key_delivery::wait_for_reports(shared).await;
     let generation = match begin(shared, from, &authority).await {
         Ok(generation) => generation,
         Err(response) => return Ok(*response),
     };
     tracing::info!(generation, "the cluster's keys are being replaced");
-    let began = Instant::now();
+    let mut groups = led.clone();
     loop {
         let committed = shared.committed.borrow().members.clone();
         let lacks = |node: NodeId| {
@@ -136,17 +143,39 @@ pub async fn rotate(shared: &Shared, from: Option<&Credential>) -> io::Result<Re
         };
         let mut waiting = shared.members();
         waiting.retain(|member| lacks(member.id));
-        if waiting.iter().all(|member| !member.is_reachable) || began.elapsed() > ROTATION_WAIT_MAX
-        {
-            return Ok(Response::Rotated(Rotation {
+        groups = key_delivery::waiting(shared, generation).unwrap_or(groups);
+        let is_done = waiting.iter().all(|member| !member.is_reachable)
+            && groups.iter().all(|group| !led.contains(group));
+        if is_done || began.elapsed() > ROTATION_WAIT_MAX {
+            let rotation = Rotation {
                 generation,
                 waiting: waiting.iter().map(|member| member.id).collect(),
                 token: authority.token(),
-            }));
+                waiting_groups: Vec::new(),
+            };
+            return Ok(if groups.is_empty() {
+                Response::Rotated(rotation)
+            } else {
+                Response::RotatedWithout(rotation, groups)
+            });
         }
         // reason: the members report their keys with their status.
         tokio::time::sleep(ROTATION_POLL).await;
     }
+}
+
+fn refused(why: impl Into<String>) -> Box<Response> {
+    Box::new(Response::Refused(why.into()))
+}
+
+fn retry(shared: &Shared) -> Box<Response> {
+    Box::new(Response::Retry(shared.other_leader()))
+}
+
+/// The newest generation that this group has or offers. A group that has just begun has logged no fingerprint yet.
+fn present(shared: &Shared) -> Generation {
+    let logged = keyring::newest_in(&shared.committed.borrow().members);
+    logged.max(shared.trust().keyring.generation)
 }
 
 /// Commits a membership that offers `authority`, and returns its generation. An error is the answer to the request.
@@ -155,15 +184,65 @@ async fn begin(
     from: Option<&Credential>,
     authority: &Identity,
 ) -> Result<Generation, Box<Response>> {
-    let refused = |why: String| Box::new(Response::Refused(why));
-    let retry = || Box::new(Response::Retry(shared.other_leader()));
     let _alone = shared.changing.lock().await;
     // The change that held the lock may have removed the sender, or replaced its keys. It must not get the new token then.
     if let Some(refusal) = from.and_then(|from| shared.command_refusal(from)) {
         return Err(Box::new(refusal));
     }
+    let (records, present) = (records_for_offer(shared)?, present(shared));
+    let groups = shared.host.other_groups().ok_or_else(|| retry(shared))?;
+    if let Some(why) = (groups.iter()).find_map(|own| key_delivery::obstacle(own, present)) {
+        return Err(refused(why));
+    }
+    log_offer(shared, records, present + 1, authority).await?;
+    Ok(present + 1)
+}
+
+/// Answers [`Request::TakeKeys`](crate::wire::Request::TakeKeys).
+pub async fn receive(
+    shared: &Shared,
+    from: Foreign,
+    generation: Generation,
+    authority: &Identity,
+) -> Response {
+    let Some(groups) = shared.host.other_groups() else {
+        return Response::Retry(None);
+    };
+    let is_replaced = |own: &ListedGroup| own.group.group == 0 && own.group > from.group;
+    if from.group.group != 0 || shared.profile.group.group == 0 || groups.iter().any(is_replaced) {
+        return Response::Refused("only group 0 replaces the keys".to_owned());
+    }
+    if authority.cluster != shared.profile.cluster || authority.issue(shared.id()).is_err() {
+        return Response::Refused("the new keys are invalid".to_owned());
+    }
+    match take_over(shared, generation, authority).await {
+        Ok(()) => Response::Done,
+        Err(response) => *response,
+    }
+}
+
+/// Commits a membership that offers the keys which group 0 has made, unless this group has them.
+async fn take_over(
+    shared: &Shared,
+    generation: Generation,
+    authority: &Identity,
+) -> Result<(), Box<Response>> {
+    let _alone = shared.changing.lock().await;
+    if generation == present(shared) {
+        return Ok(());
+    }
+    if generation != present(shared) + 1 {
+        return Err(refused("the group has another generation of keys"));
+    }
+    log_offer(shared, records_for_offer(shared)?, generation, authority).await?;
+    tracing::info!(generation, "the cluster's keys are being replaced");
+    Ok(())
+}
+
+/// Returns the members' records, if they can take one more offer.
+fn records_for_offer(shared: &Shared) -> Result<Records, Box<Response>> {
     let records = settled_records(shared).filter(|_| shared.leading().is_some());
-    let mut records = records.ok_or_else(retry)?;
+    let mut records = records.ok_or_else(|| retry(shared))?;
     if shared.logged_version() < KEY_ROTATION {
         return Err(refused(format!(
             "replacing the keys needs cluster version {KEY_ROTATION}; upgrade all nodes first"
@@ -178,13 +257,23 @@ async fn begin(
             "node {node} has not confirmed its present keys; start it or remove it"
         )));
     }
-    let generation = keyring::newest_in(&shared.committed.borrow().members) + 1;
+    Ok(records)
+}
+
+async fn log_offer(
+    shared: &Shared,
+    mut records: Records,
+    generation: Generation,
+    authority: &Identity,
+) -> Result<(), Box<Response>> {
+    assert_eq!(
+        generation,
+        present(shared) + 1,
+        "the keys skip no generation"
+    );
     for record in records.values_mut() {
         record.offers.insert(generation, keyring::offer(authority));
     }
-    if log(shared, records).await {
-        Ok(generation)
-    } else {
-        Err(retry())
-    }
+    let is_logged = log(shared, records).await;
+    is_logged.then_some(()).ok_or_else(|| retry(shared))
 }

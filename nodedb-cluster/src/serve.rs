@@ -14,19 +14,23 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::Acceptor;
 
 use crate::ancestry::OUTDATED;
-use crate::identity::{ANY_GENERATION, fingerprint, generation_of};
-use crate::keyring::{Credential, FIRST_GENERATION, Trust, newest_in};
+use crate::departure::Origin;
+use crate::identity::{ANY_GENERATION, Incarnation, fingerprint, generation_of};
+use crate::keyring::{Credential, FIRST_GENERATION, Home, Trust, newest_in};
 use crate::link::closed_timestamp;
-use crate::shared::{Event, LAGGING, LEASE, Shared, not_of};
+use crate::shared::{Applicant, Event, LAGGING, LEASE, Shared, not_of};
 use crate::tenures::Tenures;
 use crate::transport::Client;
 use crate::types::{NodeId, invalid, version_needed};
-use crate::version::{ANCESTRY, KEY_ROTATION, NodeRecord, READ_REPLICAS, RECEIPTS, too_old};
+use crate::version::{
+    ANCESTRY, Generation, KEY_ROTATION, NodeRecord, READ_REPLICAS, RECEIPTS, too_old,
+};
 use crate::wire::messages::AppendResponse;
 use crate::wire::{
-    self, CONNECT_MAX, GREETING_BYTES_MAX, Hello, Purpose, Request, Response, Stream, within,
+    self, CONNECT_MAX, Foreign, GREETING_BYTES_MAX, Hello, Purpose, Request, Response, Stream,
+    within,
 };
-use crate::{check, monitor, rotation, snapshot};
+use crate::{check, groups, monitor, rotation, snapshot};
 
 /// A connection without a request for so long is closed. Its other end may be gone.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -97,8 +101,12 @@ async fn open(
 pub struct Greeted {
     pub stream: Stream,
     hello: Hello,
+    /// The generation of the keys with which it was opened.
+    generation: Generation,
     /// With [`Hello::Member`]: the peer's certificate, which names that node. [`Trust::accepts`] must agree.
     pub credential: Option<Credential>,
+    /// With [`Hello::Foreign`]: the node that the peer has proved to be. The directory must still admit its group.
+    pub foreign: Option<Foreign>,
 }
 
 /// Performs the TLS handshake on an incoming cluster connection, with the generation of keys that the peer asks for.
@@ -114,37 +122,73 @@ pub async fn greet(shared: &Shared, socket: TcpStream) -> io::Result<Greeted> {
     let tls = tls.ok_or_else(|| invalid(format!("this node lacks key generation {generation}")))?;
     let mut stream = handshake.into_stream(tls.server.clone()).await?;
     let hello = wire::receive(&mut stream, GREETING_BYTES_MAX).await?;
-    let mut credential = None;
-    if let Hello::Member { node, .. } = hello {
+    let proof = |group, node| {
         let shown = stream.get_ref().1.peer_certificates();
         let shown = shown.and_then(<[_]>::first);
-        let shown = shown.filter(|shown| node != 0 && trust.keyring.newest.is_of(shown, node));
-        credential = Some(Credential {
+        let own = &trust.keyring.newest;
+        let shown = shown.filter(|shown| node != 0 && own.is_of(shown, group, node));
+        io::Result::Ok(Credential {
             node,
             generation,
             fingerprint: fingerprint(shown.ok_or_else(|| not_of(node))?),
-        });
+        })
+    };
+    let (mut credential, mut foreign) = (None, None);
+    match hello {
+        Hello::Member { node, .. } => credential = Some(proof(shared.profile.group, node)?),
+        Hello::Foreign(from) => {
+            groups::check_foreign(shared, from, &proof(from.group, from.node)?)?;
+            foreign = Some(from);
+        }
+        _ => {}
     }
     Ok(Greeted {
         stream: stream.into(),
         hello,
+        generation,
         credential,
+        foreign,
     })
 }
 
 async fn serve(shared: &Arc<Shared>, greeted: Greeted, version: u16) -> io::Result<()> {
     let mut stream = greeted.stream;
     let is_replica = matches!(greeted.hello, Hello::JoinAsReplica { .. });
-    match greeted.hello {
+    let join = async |secret, address, group, is_replica| {
+        if group == shared.profile.group.group {
+            return admit(shared, &secret, address, version, is_replica).await;
+        }
+        let applicant = Applicant::New {
+            address,
+            is_replica,
+        };
+        groups::place(shared, &secret, (group, 1), applicant).await
+    };
+    let response = match greeted.hello {
         Hello::Member { address, .. } => {
             let credential = greeted.credential.expect("a member has a certificate");
-            serve_member(shared, stream, &credential, address, version).await
+            return serve_member(shared, stream, &credential, address, version).await;
+        }
+        Hello::Foreign(_) => {
+            let from = greeted.foreign.expect("its certificate was checked");
+            return groups::serve(shared, stream, from, greeted.generation).await;
         }
         Hello::Join { secret, address } | Hello::JoinAsReplica { secret, address } => {
-            let response = admit(shared, &secret, address, version, is_replica).await?;
-            wire::send(&mut stream, &response).await
+            join(secret, address, 0, is_replica).await?
         }
-    }
+        Hello::JoinGroup {
+            secret,
+            address,
+            group,
+            is_replica,
+        } => join(secret, address, group, is_replica).await?,
+        Hello::RecoverGroup {
+            secret,
+            group,
+            node,
+        } => groups::place(shared, &secret, (group, node), Applicant::Recovered).await?,
+    };
+    wire::send(&mut stream, &response).await
 }
 
 /// Answers the requests of a member, until it is removed or its certificate is retired.
@@ -285,12 +329,7 @@ async fn answer(
         Request::Status => Response::Status(shared.status()),
         Request::ReadPoint => read_point(shared).await,
         Request::Digests(index) => check::digests(shared, index).await,
-        Request::Nodes => {
-            let mut members = shared.shown_members();
-            // Only the Raft log carries new keys.
-            members.iter_mut().for_each(|m| m.record.offers.clear());
-            Response::Nodes(members)
-        }
+        Request::Nodes => groups::nodes(shared),
         Request::Remove(node) => remove(shared, from, node).await,
         Request::Transfer(node) => transfer(shared, from, node).await,
         Request::SetPassword(password) => set_password(shared, from, password).await,
@@ -301,6 +340,14 @@ async fn answer(
             Response::Done
         }
         Request::RotateKeys => rotation::rotate(shared, Some(from)).await?,
+        Request::Keepalive(_) | Request::TakeKeys(..) => {
+            return Err(invalid("only another group sends this request"));
+        }
+        Request::Leader(group) => groups::leader(shared, group),
+        Request::Group(request) => match shared.command_refusal(from) {
+            Some(refusal) => refusal,
+            None => groups::answer(shared, stream, None, request).await?,
+        },
     })
 }
 
@@ -352,6 +399,14 @@ async fn admit(
     if !is_admitted(&trust) {
         return wrong();
     }
+    // Only a founder can take over the databases of its split, so no other node may be elected before.
+    if shared.host.other_groups().is_none()
+        && Origin::read(&shared.data_dir)?.is_some_and(|origin| !origin.is_confirmed)
+    {
+        return Ok(Response::Refused(
+            "the split that founds this group is not done yet".to_owned(),
+        ));
+    }
     if members.len() >= NODES_MAX {
         let why = format!("a cluster has at most {NODES_MAX} nodes");
         return Ok(Response::Refused(why));
@@ -390,7 +445,13 @@ async fn admit(
     } else {
         tracing::info!(node, address, "a node has joined as a learner");
     }
-    Ok(if version >= KEY_ROTATION {
+    Ok(if shared.profile.group != Incarnation::default() {
+        let home = Home {
+            contact: Some(shared.profile.address.clone()),
+            ..keyring.home.clone()
+        };
+        Response::JoinedGroup(Box::new(keyring), home)
+    } else if version >= KEY_ROTATION {
         Response::JoinedWithKeyring(Box::new(keyring))
     } else {
         Response::Joined(Box::new(keyring.newest))
@@ -416,6 +477,11 @@ async fn remove(shared: &Arc<Shared>, from: &Credential, node: NodeId) -> Respon
     }
     if members.iter().all(|member| member.id != node) {
         return Response::Refused(format!("there is no node {node}"));
+    }
+    if shared.leaving().contains(&node) {
+        return Response::Refused(format!(
+            "node {node} is founding a group in a split; remove it there when the split is over"
+        ));
     }
     let left = || members.iter().filter(|m| m.is_voter && m.id != node);
     if left().filter(|member| member.is_reachable).count() * 2 <= left().count() {

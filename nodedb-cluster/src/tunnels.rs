@@ -82,7 +82,13 @@ impl Tunnels {
         }
     }
 
-    /// Breaks the connections of a node that was removed.
+    /// Whether the users of all connections have closed them.
+    pub fn are_closed(&self) -> bool {
+        let all = lock(&self.0);
+        all.values().all(|own| Arc::strong_count(&own.flow) == 1)
+    }
+
+    /// Breaks the connections of a node that was removed or is lost.
     pub fn break_off(&self, node: NodeId) {
         for (_, tunnel) in lock(&self.0).range((node, 0)..=(node, u64::MAX)) {
             tunnel.flow.break_off();

@@ -10,7 +10,7 @@ use openraft::{EntryPayload, Membership};
 use serde::{Deserialize, Serialize};
 
 use crate::link::{Body, Command, Sequence};
-use crate::version::{COMPRESSED_ENTRIES, FIRST, NodeRecord};
+use crate::version::{COMPRESSED_ENTRIES, FIRST, GROUPS, NodeRecord};
 
 openraft::declare_raft_types!(
     /// The type configuration for openraft. A node has a numeric id, and the address at which the others reach it.
@@ -101,6 +101,7 @@ pub fn version_needed(entry: &Entry) -> u16 {
         EntryPayload::Normal(Command::Step { body, .. }) => match body {
             Body::Records(_) | Body::Check => FIRST,
             Body::Compressed(_) => COMPRESSED_ENTRIES,
+            Body::Split(_) => GROUPS,
         },
         EntryPayload::Normal(Command::Begin { .. }) | EntryPayload::Blank => FIRST,
     }

@@ -22,7 +22,7 @@ pub(crate) const FIRST: u16 = 3;
 /// The lowest cluster version that this program supports.
 pub const OLDEST: u16 = 3;
 /// The highest cluster version that this program supports.
-pub const NEWEST: u16 = 8;
+pub const NEWEST: u16 = 9;
 
 /// The version that introduced Raft entries with compressed WAL records.
 pub(crate) const COMPRESSED_ENTRIES: u16 = 4;
@@ -34,6 +34,8 @@ pub(crate) const ANCESTRY: u16 = 6;
 pub(crate) const RECEIPTS: u16 = 6;
 /// The version that introduced generations of keys.
 pub(crate) const KEY_ROTATION: u16 = 6;
+/// The version that introduced several Raft groups in one cluster.
+pub const GROUPS: u16 = 9;
 
 /// The number of a set of a cluster's keys. Each rotation raises it.
 pub type Generation = u32;
@@ -59,6 +61,8 @@ pub struct NodeRecord {
     pub version: u16,
     /// Whether the node is a read replica, which never becomes a voter.
     pub is_replica: bool,
+    /// The Raft group that this read replica is about to found in a split. Such a node gets no snapshot.
+    pub leaves_for: Option<u16>,
     /// The fingerprint of the node's certificate in each generation of keys that is in use.
     pub certificates: BTreeMap<Generation, String>,
     /// The generations that some member has not taken yet. They are equal in all records of a membership.
@@ -84,6 +88,7 @@ impl From<String> for NodeRecord {
             address: value(&text),
             version: attribute(&text, "version").unwrap_or(FIRST),
             is_replica: attribute(&text, "replica") == Some(1_u16),
+            leaves_for: attribute(&text, "split"),
             certificates: by_generation(&text, "certificate.", str::to_owned),
             offers: by_generation(&text, "offer.", |offer| Offer(offer.to_owned())),
         }
@@ -97,6 +102,9 @@ impl From<NodeRecord> for String {
             FIRST => node.address,
             version => format!("{} version={version}{replica}", node.address),
         };
+        if let Some(group) = node.leaves_for {
+            text += &format!(" split={group}");
+        }
         for (generation, fingerprint) in node.certificates {
             text += &format!(" certificate.{generation}={fingerprint}");
         }
@@ -176,7 +184,8 @@ mod tests {
     #[test]
     fn texts_of_older_and_newer_releases_are_read() {
         let keys = "a:1 version=6 certificate.1=a certificate.2=b offer.2=c";
-        for text in ["", "a:1", " version=4", "[::1]:1 version=4 replica=1", keys] {
+        let leaving = "[::1]:1 version=9 replica=1 split=2";
+        for text in ["", "a:1", " version=4", leaving, keys] {
             assert_eq!(String::from(NodeRecord::from(text.to_owned())), text);
         }
         let versions = |text: &str| {

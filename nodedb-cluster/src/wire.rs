@@ -19,24 +19,26 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use self::messages::{AppendResponse, Candidacy};
 use crate::ancestry::AncestryReport;
-use crate::identity::Identity;
-use crate::keyring::Keyring;
+use crate::identity::{GroupId, Identity, Incarnation};
+use crate::keyring::{Home, Keyring};
 use crate::link::Blob;
 use crate::tenures::Tenures;
 use crate::types::{NodeId, Position, Types, Vote, decode, encode, invalid};
 use crate::version::{Generation, NodeRecord, OLDEST, Release};
 
 const MAGIC: [u8; 4] = *b"NDBC";
-/// The Raft group. All shards belong to one.
+/// It is 0 in every group, because the certificates name the groups.
 const GROUP: u16 = 0;
 
 /// The maximum size of a network message from another cluster node, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// The maximum size of an answer of another group, with all its parts. The largest is the whole directory.
+const GROUP_ANSWER_BYTES_MAX: usize = 1 << 30;
 pub const GREETING_BYTES_MAX: usize = 4 << 10;
 /// The timeout for opening a connection, including its handshake.
 pub const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// While a request keeps arriving, its receiver sends a receipt this often.
-const RECEIPT_EVERY: Duration = Duration::from_millis(500);
+pub const RECEIPT_EVERY: Duration = Duration::from_millis(500);
 /// [`send_steadily`] gives each part of this size its own time.
 const PART_BYTES: usize = 64 << 10;
 
@@ -49,7 +51,7 @@ pub enum Purpose {
     /// A joining node fetches the cluster's CA certificate. This connection does not use TLS.
     Authority = 1,
     Requests = 2,
-    /// A follower uses the connection to relay one client's traffic to the leader.
+    /// A node uses the connection to relay one client's traffic to its leader, or to another group.
     Relay = 3,
 }
 
@@ -90,6 +92,28 @@ pub enum Hello {
         secret: [u8; 16],
         address: String,
     },
+    /// Identifies the sender as a node of a group, usually another one. This and the following need cluster version 9.
+    Foreign(Foreign),
+    /// Asks to join another group than group 0.
+    JoinGroup {
+        secret: [u8; 16],
+        address: String,
+        group: GroupId,
+        is_replica: bool,
+    },
+    /// Asks for keys with which the node `node` replaces a lost group.
+    RecoverGroup {
+        secret: [u8; 16],
+        group: GroupId,
+        node: NodeId,
+    },
+}
+
+/// A node of any group of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Foreign {
+    pub group: Incarnation,
+    pub node: NodeId,
 }
 
 /// The addresses at which clients reach a node.
@@ -136,6 +160,9 @@ pub struct Rotation {
     pub waiting: Vec<NodeId>,
     /// The new join token.
     pub token: String,
+    /// The other groups that have not taken the new keys yet. They are sent beside the rest, whose encoding is older.
+    #[serde(skip)]
+    pub waiting_groups: Vec<GroupId>,
 }
 
 /// A summary of one table's rows in one shard, which `CHECK CLUSTER` compares between nodes. The fields are the shard
@@ -175,6 +202,14 @@ pub enum Request {
     RotateKeys,
     /// As [`Request::Snapshot`], with the authors of the entries that the snapshot stands for.
     SnapshotWithTenures(Transfer, Tenures),
+    /// Asks whether the receiver leads this group. This request and the following ones need cluster version 9.
+    Leader(Incarnation),
+    /// A request for the leader's control plane, from another group or from `ndb cluster`.
+    Group(Blob),
+    /// Says that a node of another group still relays clients to the receiver. The counts are those of [`Request::Relayed`].
+    Keepalive(Vec<(u64, u64)>),
+    /// Gives the leader of another group the certificate authority and the join secret of a new generation of keys.
+    TakeKeys(Generation, Box<Identity>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -210,6 +245,18 @@ pub enum Response {
     Receiving(u32),
     Rotated(Rotation),
     JoinedWithKeyring(Box<Keyring>),
+    /// The receiver leads, and has this id. This response and the following ones need cluster version 9.
+    Leader(NodeId),
+    Group(Blob),
+    JoinedGroup(Box<Keyring>, Home),
+    /// The sender is the first node of its group.
+    Founded(Box<Keyring>, Home),
+    /// The receiver's counts for the same connections.
+    Keepalive(Vec<(u64, u64)>),
+    /// As [`Response::Rotated`], if these groups have not taken the new keys yet.
+    RotatedWithout(Rotation, Vec<GroupId>),
+    /// The next bytes of a large answer. [`Response::Group`] has its end.
+    GroupPart(Blob),
 }
 
 /// A cluster member, as another node sees it.
@@ -371,13 +418,36 @@ pub async fn receive_steadily<T: DeserializeOwned>(
     decode(&bytes)
 }
 
+/// Adds a part of an answer to `parts`, and returns `None`. Returns any other response, and an answer with all its parts.
+fn assemble(parts: &mut Vec<u8>, response: Response) -> io::Result<Option<Response>> {
+    match response {
+        Response::GroupPart(part) if parts.len() + part.0.len() > GROUP_ANSWER_BYTES_MAX => {
+            Err(invalid("the answer of another group is too long"))
+        }
+        Response::GroupPart(part) => {
+            parts.extend_from_slice(&part.0);
+            Ok(None)
+        }
+        Response::Group(end) if !parts.is_empty() => {
+            parts.extend_from_slice(&end.0);
+            Ok(Some(Response::Group(Blob(std::mem::take(parts).into()))))
+        }
+        whole => Ok(Some(whole)),
+    }
+}
+
 /// Sends a request and reads its response.
 pub async fn ask(stream: &mut Stream, request: &Request) -> io::Result<Response> {
     send(stream, request).await?;
+    let mut parts = Vec::new();
     loop {
         match receive(stream, MESSAGE_BYTES_MAX).await? {
             Response::Receiving(_) => {}
-            response => return Ok(response),
+            response => {
+                if let Some(whole) = assemble(&mut parts, response)? {
+                    return Ok(whole);
+                }
+            }
         }
     }
 }
@@ -392,10 +462,15 @@ pub async fn ask_steadily(
 ) -> io::Result<Response> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let answer = async {
+        let mut parts = Vec::new();
         loop {
             match within(silence_max, receive(&mut reader, MESSAGE_BYTES_MAX)).await? {
                 Response::Receiving(bytes) => received(bytes),
-                response => return io::Result::Ok(response),
+                response => {
+                    if let Some(whole) = assemble(&mut parts, response)? {
+                        return io::Result::Ok(whole);
+                    }
+                }
             }
         }
     };
@@ -404,6 +479,18 @@ pub async fn ask_steadily(
 }
 
 impl Response {
+    /// Returns the result of a rotation, or else this response.
+    pub fn into_rotation(self) -> Result<Rotation, Box<Response>> {
+        match self {
+            Response::Rotated(rotation) => Ok(rotation),
+            Response::RotatedWithout(rotation, waiting_groups) => Ok(Rotation {
+                waiting_groups,
+                ..rotation
+            }),
+            other => Err(Box::new(other)),
+        }
+    }
+
     /// The error for a response that is not the one expected.
     pub fn unexpected(self) -> io::Error {
         io::Error::other(match self {

@@ -37,7 +37,7 @@ pub use encryption::Keys;
 pub(crate) use fork::ForkTarget;
 pub use histories::{BackupSummary, HistorySummary, Moment, TimedCommit};
 pub(crate) use node::NodeBackups;
-pub use storage::Storage;
+pub use storage::{Storage, of_group};
 
 /// A restore tries so many bases of each backup. If the log is damaged, all older bases fail too, and each takes longer.
 const BASES_TRIED_MAX: usize = 2;

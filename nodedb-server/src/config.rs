@@ -168,6 +168,8 @@ pub struct ClusterSettings {
     /// The address of any node of the cluster to join. It is used only if the data directory is empty.
     pub join: Option<String>,
     pub join_token: Option<String>,
+    /// The Raft group that the node joins.
+    pub group: u16,
     /// Whether the node joins as a read replica, which never votes.
     pub is_replica: bool,
     /// The size in bytes of the Raft log that is retained so that lagging nodes can catch up.
@@ -330,6 +332,12 @@ pub static SETTINGS: &[Setting] = &[
             c.cluster.join_token = Some(v.to_owned());
             Ok(())
         },
+    },
+    Setting {
+        name: "group",
+        help: "Raft group to join, as ndb cluster group add has printed it",
+        default: "0",
+        set: |c, v| number(v).map(|group| c.cluster.group = group),
     },
     Setting {
         name: "no_vote",
@@ -723,6 +731,7 @@ impl Default for Config {
                 advertise: None,
                 join: None,
                 join_token: None,
+                group: 0,
                 is_replica: false,
                 raft_log: 512 << 20,
             },

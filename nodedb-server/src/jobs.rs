@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::clock::TimeSource;
+use nodedb_control::session::groups::jobs::{DatabaseCleanup, DirectoryUpkeep};
+use nodedb_control::session::groups::split::SplitSteps;
 use nodedb_event::scheduler::{Cadence, Scheduler};
 use nodedb_protocol::http::ReplyCleanup;
 use nodedb_redis::collect::{ItemCleanup, RespTables};
@@ -81,6 +83,27 @@ fn of_sync() -> Vec<Entry> {
             "sync_cleanup",
             Cadence::pausing(5 * SECOND).throttled(100),
             Box::new(SyncCleanup::default()),
+        ),
+    ]
+}
+
+/// The jobs of a cluster with several Raft groups.
+fn of_groups() -> Vec<Entry> {
+    vec![
+        (
+            "directory",
+            Cadence::pausing(SECOND),
+            Box::new(DirectoryUpkeep::default()),
+        ),
+        (
+            "database_cleanup",
+            Cadence::pausing(SECOND),
+            Box::new(DatabaseCleanup),
+        ),
+        (
+            "split",
+            Cadence::pausing(SECOND),
+            Box::new(SplitSteps::default()),
         ),
     ]
 }
@@ -177,9 +200,15 @@ fn list(config: &Config) -> Vec<Entry> {
 }
 
 /// Creates a scheduler with all background jobs, without starting it. `spawn` hands each run of a job to a worker thread.
-pub fn scheduler(config: &Config, time: Arc<dyn TimeSource>, spawn: Spawn) -> Scheduler {
+pub fn scheduler(
+    config: &Config,
+    is_in_cluster: bool,
+    time: Arc<dyn TimeSource>,
+    spawn: Spawn,
+) -> Scheduler {
     let mut runner = JobRunner::new(spawn);
     let jobs = list(config).into_iter().chain(of_sync());
+    let jobs = jobs.chain(is_in_cluster.then(of_groups).unwrap_or_default());
     let entries: Vec<_> = jobs
         .map(|(name, cadence, job)| (runner.add(name, job), cadence))
         .collect();

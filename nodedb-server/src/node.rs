@@ -10,7 +10,7 @@ use nodedb_cluster::admin::{self, is_member};
 use nodedb_control::worker::pool::Pool;
 use nodedb_protocol::shared::Listening;
 use nodedb_transaction::node::monitor::Host;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState, limits};
 
 use crate::certificate::Certificate;
 use crate::cluster::{self, Member};
@@ -60,9 +60,16 @@ impl Node {
         if setup.is_replica {
             // A bad key file must not show only when this node is elected.
             config.peers.private_key()?;
-            let (lock, key) = cluster::lock(config, secret.as_ref())?;
+            let (mut lock, mut key) = cluster::lock(config, secret.as_ref())?;
             let sockets = Sockets::bind(config)?;
-            let peers = cluster::bind_and_join(config, data_key(key.as_ref()))?;
+            let (peers, founding) = cluster::bind_and_join(config, data_key(key.as_ref()))?;
+            if let Some(founding) = founding {
+                drop(lock);
+                create_data(&config.data_dir, secret.as_ref(), config.shards)?;
+                key = DirectoryKey::unlock(&config.data_dir, secret.as_ref())?;
+                lock = data_dir::lock(&config.data_dir)?;
+                admin::found(&config.data_dir, data_key(key.as_ref()), founding)?;
+            }
             let certificate = Certificate::open(config, &config.data_dir)?;
             setup.tls = certificate.as_ref().map(|known| known.tls.clone());
             let addresses = sockets.addresses;
@@ -81,6 +88,11 @@ impl Node {
             let message = "a read replica needs a cluster";
             return Err(Failure::new(SqlState::InvalidParameterValue, message)
                 .with_hint("Specify --join and --join-token together with --no-vote."));
+        }
+        if config.cluster.group != 0 {
+            let message = "a group needs a cluster";
+            return Err(Failure::new(SqlState::InvalidParameterValue, message)
+                .with_hint("Specify --join and --join-token together with --group."));
         }
         let random = [random_word()?, random_word()?];
         let processors = crate::processors::count();
@@ -154,6 +166,14 @@ impl Node {
         }
     }
 
+    /// Returns the node's Raft group. It is 0 if the node is not in a cluster.
+    pub fn group(&self) -> u16 {
+        match &self.running {
+            Some(Running::Member(member)) => member.group,
+            _ => 0,
+        }
+    }
+
     /// Completes when a cluster node has stopped by itself, for example because it was removed. [`Node::stop`] then returns
     /// the reason.
     pub async fn has_ended(&self) {
@@ -213,21 +233,30 @@ pub fn init_cluster(
     secret: Option<&Secret>,
     shards: Option<u16>,
 ) -> Result<String> {
+    let allowed = limits::SHARDS_MIN..=limits::SHARDS_MAX;
+    if shards.is_some_and(|count| !count.is_power_of_two() || !allowed.contains(&count)) {
+        let message = "shards must be a power of two from 4 to 256";
+        return Err(Failure::new(SqlState::InvalidParameterValue, message));
+    }
     if !is_member(data_dir) {
-        // This creates, converts or recovers it. Other nodes then copy a complete database.
-        let config = Config {
-            data_dir: data_dir.to_owned(),
-            key: secret.cloned().map(KeySource::Given),
-            shards,
-            pg_port: 0,
-            http_port: 0,
-            native_port: 0,
-            requires_passwords: true,
-            ..Config::default()
-        };
-        Node::open(&config)?.stop()?;
+        create_data(data_dir, secret, shards)?;
     }
     let key = DirectoryKey::unlock(data_dir, secret)?;
     let _lock = data_dir::lock(data_dir)?;
     admin::init(data_dir, data_key(key.as_ref()), cluster::version_max()?)
+}
+
+/// Creates, converts or recovers a data directory. Other nodes then copy a complete database.
+fn create_data(data_dir: &Path, secret: Option<&Secret>, shards: Option<u16>) -> Result<()> {
+    let config = Config {
+        data_dir: data_dir.to_owned(),
+        key: secret.cloned().map(KeySource::Given),
+        shards,
+        pg_port: 0,
+        http_port: 0,
+        native_port: 0,
+        requires_passwords: true,
+        ..Config::default()
+    };
+    Node::open(&config)?.stop()
 }

@@ -717,7 +717,12 @@ fn start_workers(
 /// Background jobs run on the event workers.
 fn scheduler(config: &Config, node: &nodedb_transaction::node::Node, pool: Pool) -> Scheduler {
     let spawn = Box::new(move |task| pool.submit_background(task));
-    jobs::scheduler(config, node.clock.time().clone(), spawn)
+    jobs::scheduler(
+        config,
+        node.cluster().is_some(),
+        node.clock.time().clone(),
+        spawn,
+    )
 }
 
 /// Fails with 28000 if the node would listen on a non-loopback address without TLS or without a superuser password.

@@ -15,7 +15,7 @@ import combinations
 from . import cold, end_users
 from .checks import Check
 from .connection import Difference
-from .node import ConnectedCluster, ConnectedServer
+from .node import ConnectedCluster, ConnectedServer, ConnectedSplit
 from .reference import reference_database
 from .rounds import Round, cores_of
 
@@ -39,6 +39,7 @@ def parse_arguments():
     parser.add_argument(
         "--cluster", action="store_true", help="ask through a follower of three nodes, and kill their leader"
     )
+    parser.add_argument("--split", action="store_true", help="move the database to a new Raft group in each round")
     parser.add_argument(
         "--low-thresholds", action="store_true", help="make a debug build take its paths for large data with a few rows"
     )
@@ -70,6 +71,7 @@ def report(arguments, number, round_, difference):
         "--rounds",
         1,
         *["--cluster"][: arguments.cluster],
+        *["--split"][: arguments.split],
         *["--low-thresholds"][: arguments.low_thresholds],
         *(["--end-users", arguments.end_users] if arguments.end_users else []),
     ]
@@ -94,7 +96,7 @@ def main():
         node = None
         for number in range(arguments.first, arguments.first + arguments.rounds):
             if not node:
-                kind = ConnectedCluster if arguments.cluster else ConnectedServer
+                kind = ConnectedSplit if arguments.split else ConnectedCluster if arguments.cluster else ConnectedServer
                 node = servers.enter_context(kind(arguments.ndb, f"{folder}/node-{number}", cores_of(number)))
                 node.plant_secrets()
                 cold.create_tablespace(node)
@@ -113,6 +115,8 @@ def main():
                 report(arguments, number, round_, difference)
                 # The next round must not inherit the damage.
                 reference.end("ROLLBACK")
+                node = None
+            if not node or arguments.split:
                 servers.close()
                 node = None
             done, failed, refusals = done + round_.done, failed + round_.failed, refusals + round_.refusals

@@ -255,10 +255,10 @@ def same_after_restore(round_):
     node, restored = round_.node, f"{round_.node.directory}-restored"
     fingerprint = round_.fingerprint()
     round_.back_up()
-    if error := node.command("restore", round_.backup, "--data-dir", restored):
+    if error := node.command("restore", round_.backup, "--data-dir", restored, *node.restore_options):
         raise Difference(f"ndb restore fails: {error}")
     shutil.rmtree(round_.backup)
-    with ConnectedServer(node.ndb, restored, round_.draw.randint(1, 3)) as copy:
+    with ConnectedServer(node.ndb, restored, round_.draw.randint(1, 3), node.database) as copy:
         copy.connection.must("RESUME JOBS")
         fingerprint.check("after backup and restore", copy)
 

@@ -68,5 +68,5 @@ def same_from_graph(round_):
         )
         round_.compare(Statement(own, theirs), draw.choice([OWNER, GUEST]))
     created = node.run(f"CREATE VIEW {PATHS} AS SELECT * FROM {matches('{1,2}')}", OWNER)
-    if created.code:
+    if created.code and "nondeterministic collations" not in created.message:
         raise Difference(f"a view of a graph pattern cannot be created: {created}")

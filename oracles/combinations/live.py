@@ -21,7 +21,7 @@ class Subscriber:
     def __init__(self, node, role):
         self._http, self._role = node.http, role
         login = base64.b64encode(f"{role or 'nodedb'}:{PASSWORD}".encode()).decode()
-        self._headers = {"Authorization": f"Basic {login}"}
+        self._headers = {"Authorization": f"Basic {login}", "Database": node.database}
         self._socket = connect(f"ws://{self._http}/v1/live", additional_headers=self._headers, proxy=None)
         # By query: its rows by id, or the error that has ended it.
         self._copies = {}

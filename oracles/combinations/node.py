@@ -1,9 +1,12 @@
 """The NodeDB servers of a run, and the commands that copy one to another."""
 
+import contextlib
 import os
 import shutil
 import subprocess
 import time
+
+import psycopg
 
 from forks.trial import free_ports
 from testbed.server import START_TIMEOUT_S, Server
@@ -28,8 +31,11 @@ def settings():
 class ConnectedServer:
     """A server on a data directory, with a superuser's connection."""
 
-    def __init__(self, ndb, directory, cores):
-        self.ndb, self.directory = ndb, directory
+    # The options with which `ndb restore` finds the server's backups.
+    restore_options = ()
+
+    def __init__(self, ndb, directory, cores, database="nodedb"):
+        self.ndb, self.directory, self.database = ndb, directory, database
         self.secret_file = f"{directory}.csv"
         self._guest = None
         self.start(cores)
@@ -43,7 +49,7 @@ class ConnectedServer:
         self.connection = Connection(self.url())
 
     def url(self, role="nodedb"):
-        return self.server.url(role=role, password=PASSWORD)
+        return self.server.url(self.database, role, PASSWORD)
 
     def plant_secrets(self):
         self.connection.must(ROLES)
@@ -134,4 +140,58 @@ class ConnectedCluster(ConnectedServer):
         for server in filter(None, self.servers):
             server.kill()
         self.disconnect()
+        shutil.rmtree(self.directory)
+
+
+class ConnectedSplit(ConnectedServer):
+    """A cluster for one round, in the middle of which its read replica splits off with the round's database.
+
+    The clients stay with the first node, which relays them from then on. A kill hits the new group.
+    """
+
+    restore_options = ("--group", "1")
+
+    def __init__(self, ndb, directory, cores):
+        os.mkdir(directory)
+        init = [ndb, "cluster", "init", "--data-dir", f"{directory}/source"]
+        token = subprocess.run(init, capture_output=True, text=True, check=True).stdout.split()[0]
+        options = ["--cluster-port", "0"]
+        self.source = Server(ndb, f"{directory}/source", cores, [*settings(), *options])
+        options += ["--no-vote", "--join", self.source.fields["peer"], "--join-token", token]
+        self.replica = Server(ndb, f"{directory}/replica", cores % 4 + 1, [*settings(), *options], is_started=False)
+        with contextlib.closing(Connection(self.source.url())) as first:
+            first.must("CREATE DATABASE moving")
+        super().__init__(ndb, directory, cores, "moving")
+
+    def start(self, cores):
+        self.replica.start(cores)
+        self.wait_for("SELECT bool_and(problem IS NULL) FROM ndb_nodes")
+
+    def wait_for(self, condition):
+        """Connects again until a query gives true."""
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while time.monotonic() < deadline:
+            with contextlib.suppress(psycopg.OperationalError):
+                self.connect(self.source)
+                if self.connection.run(condition).rows == [("t",)]:
+                    return
+                self.disconnect()
+            time.sleep(0.2)
+        raise Difference(f"{condition} stays false:\n{self.source.tail()}{self.replica.tail()}")
+
+    def split(self, round_):
+        round_.history.append("-- the database moves to a new group")
+        words = ["cluster", "split", "--nodes", "2", "--databases", self.database]
+        if error := self.command(*words, "--data-dir", self.source.data_dir):
+            raise Difference(f"ndb cluster split fails: {error}")
+        self.disconnect()
+        self.wait_for("SELECT bool_and(split = 'finished') FROM ndb_groups")
+
+    def kill(self):
+        self.replica.kill()
+        self.disconnect()
+
+    def remove(self):
+        self.kill()
+        self.source.kill()
         shutil.rmtree(self.directory)

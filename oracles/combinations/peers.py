@@ -70,7 +70,7 @@ def check(round_):
         os.remove(file)
         nodes, names = [node, other], ", ".join(table.sql for table in tables)
         for own, theirs in (nodes, nodes[::-1]):
-            url = literal(f"http://nodedb:{PASSWORD}@{theirs.http}")
+            url = literal(f"http://nodedb:{PASSWORD}@{theirs.http}/{theirs.database}")
             own.connection.must(f"CREATE PEER other CONNECTION {url} FOR TABLE {names}")
         converge(nodes, tables)
         for number, write in enumerate(filter(None, (attempt(round_.draw, make) for make in WRITES))):

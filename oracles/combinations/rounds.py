@@ -11,6 +11,7 @@ from .checks import CHECKS, Fingerprint
 from .connection import ANY_ROLE, GUEST, OWNER, SUPERUSER, Answer, Difference, literal, quote
 from .definitions import create_partitioned_table
 from .draw import Draw
+from .node import ConnectedSplit
 from .queries import query
 from .schema import SCHEMAS, USER_TYPES, VECTORS, Schema
 from .slots import Slots
@@ -100,6 +101,10 @@ class Round:
 
     def run(self, statements, checks=CHECKS):
         self.open()
+        if isinstance(self.node, ConnectedSplit):
+            self.advance(statements * 3 // 4)
+            self.node.split(self)
+            self.read_schema()
         self.advance(statements)
         self.slots.end()
         for check in checks:
@@ -112,7 +117,7 @@ class Round:
             self.node.connection.must(sql)
             self.reference.must(sql)
         # For extensions.
-        self.node.connection.must(f"GRANT CREATE ON DATABASE nodedb TO {quote(OWNER)}")
+        self.node.connection.must(f"GRANT CREATE ON DATABASE {self.node.database} TO {quote(OWNER)}")
         self.read_schema()
         self.slots.create()
         for make in [create_partitioned_table] * self.has_partitions + OPENING:

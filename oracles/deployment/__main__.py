@@ -18,6 +18,7 @@ from .site import Site
 CHECKS = {
     "upgrade": upgrades.check,
     "kubernetes": kubernetes.check,
+    "kubernetes_groups": kubernetes.check_groups,
     "replicas": replicas.check,
     "nginx": proxies.check_nginx,
     "relay": proxies.check_relay,

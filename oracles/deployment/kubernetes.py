@@ -15,7 +15,7 @@ import yaml
 
 from testbed.server import Process
 
-from .site import PACKAGING, PASSWORD, eventually, same, until
+from .site import PACKAGING, PASSWORD, eventually, same, sql, until
 
 [SET] = [d for d in yaml.safe_load_all((PACKAGING / "kubernetes.yaml").read_text()) if d["kind"] == "StatefulSet"]
 POD = SET["spec"]["template"]["spec"]
@@ -26,15 +26,18 @@ SECRETS = {volume["name"]: volume["secret"]["secretName"] for volume in POD["vol
 
 
 class Pod(Process):
-    def __init__(self, site, ordinal):
-        self.name, self.ip = f"{SET['metadata']['name']}-{ordinal}", f"10.0.0.{10 + ordinal}"
-        super().__init__(site.folder / self.name)
+    def __init__(self, site, ordinal, group=0):
+        self.name, self.ip = f"{SET['metadata']['name']}-{ordinal}", f"10.0.0.{10 * (1 + group) + ordinal}"
+        self.namespace = f"shop-{group}" if group else "shop"
+        super().__init__(site.folder / (f"{self.namespace}.{self.name}" if group else self.name))
         self.pg, self.variables = f"{self.ip}:{PORTS['postgres']}", {}
-        fields = {"metadata.name": self.name, "metadata.namespace": "shop"}
+        fields = {"metadata.name": self.name, "metadata.namespace": self.namespace}
         for variable in CONTAINER["env"]:
             value = variable.get("value") or fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
             self.variables[variable["name"]] = self.expand(value)
         self.variables |= {"NODEDB_LISTEN": self.ip, "PATH": f"{site.folder}/bin:{os.environ['PATH']}"}
+        if group:
+            self.variables |= {"RAFT_GROUP": str(group), "JOIN": "nodedb.shop.svc"}
         self.new_volume()
         site.processes.append(self)
 
@@ -79,14 +82,18 @@ def ready(*pods):
 
 def write_names(pods, endpoint):
     """`endpoint` is the ready pod to which the service `nodedb` leads."""
-    lines = [f"{pod.ip} {pod.name}.{SET['spec']['serviceName']}.shop.svc\n" for pod in pods]
-    Path("hosts").write_text("".join(lines) + f"{endpoint.ip} nodedb\n")
+    lines = [f"{pod.ip} {pod.name}.{SET['spec']['serviceName']}.{pod.namespace}.svc\n" for pod in pods]
+    Path("hosts").write_text("".join(lines) + f"{endpoint.ip} nodedb nodedb.shop.svc\n")
 
 
-def check(site):
+def create_secrets():
     for secret in SECRETS.values():
         os.mkdir(secret)
     Path("nodedb-password/password").write_text(PASSWORD)
+
+
+def check(site):
+    create_secrets()
     pods = [Pod(site, ordinal) for ordinal in range(SET["spec"]["replicas"])]
     write_names(pods, pods[0])
     for pod in pods:
@@ -123,3 +130,28 @@ def check(site):
     eventually(pods[0], "TABLE t", [(42,)])
     eventually(pods[0], "SELECT id, problem FROM ndb_nodes ORDER BY id", [(2, None), (3, None), (4, None)])
     assert not any(secret in pod.output(0) for pod in pods for secret in (token.strip(), PASSWORD))
+
+
+def check_groups(site):
+    """Two pods of a second group start at the same time, and before their secret exists."""
+    create_secrets()
+    first, *others = pods = [Pod(site, 0), Pod(site, 0, group=1), Pod(site, 1, group=1)]
+    write_names(pods, first)
+    for pod in pods:
+        pod.start()
+    ready(first)
+    same(first.execute("ndb cluster group add").strip(), "group 1")
+    Path("nodedb-join/token").write_text(first.execute("ndb cluster token"))
+    ready(*pods)
+    eventually(first, "SELECT id, nodes, problem FROM ndb_groups ORDER BY id", [(0, 1, None), (1, 2, None)])
+    sql(first, "CREATE DATABASE shop WITH raft_group = 1")
+    eventually(first, "CREATE TABLE IF NOT EXISTS t AS SELECT 42", [], dbname="shop")
+
+    for pod in others:
+        pod.kill()
+        pod.variables["NODEDB_LISTEN"] = pod.ip = f"{pod.ip}0"
+    write_names(pods, first)
+    for pod in others:
+        pod.start()
+    ready(*pods)
+    eventually(first, "TABLE t", [(42,)], dbname="shop")

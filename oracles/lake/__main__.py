@@ -8,7 +8,7 @@ import sys
 import time
 import traceback
 
-from . import catalog, damage, engines, growth, moves, refreshes, restores, sql_files, types, waits
+from . import catalog, damage, engines, groups, growth, moves, refreshes, restores, sql_files, types, waits
 from .trial import Lake, LazyStore
 
 # Each trial, and how often it runs in the short and in the long form. A trial gets a `Lake`, and may return a note.
@@ -32,6 +32,8 @@ TRIALS = [
     (engines.libraries, 1, 1),
     (engines.trino, 0, 0),
     (engines.spark, 0, 0),
+    (groups.report, 0, 1),
+    (groups.trino_report, 0, 0),
     (refreshes.refreshes, 1, 1),
     (refreshes.leader_kills, 0, 1),
     (refreshes.planted_faults, 0, 3),

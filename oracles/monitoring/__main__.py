@@ -109,6 +109,7 @@ def main():
         for check in (reloads.proxies, reloads.archive):
             run(check.__name__, check, site)
         site.start_cluster(**ALLOW, **archiving_to(site.folder / "archive"))
+        site.start_group()
         site.leader().sql(CONSUMER)
         for check in (dashboard, rules, healthy_cluster):
             run(check.__name__, check, site)

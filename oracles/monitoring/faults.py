@@ -207,6 +207,30 @@ def lost_majority(site):
     return lose(site, 2)
 
 
+@fault("GroupUnhealthy", on="main")
+def lost_group(site):
+    yield
+    site.group.kill()
+    yield
+    site.group.start()
+    yield
+
+
+@fault("GroupsShareLabel", on="main")
+def mislabelled_group(site):
+    yield
+    follower = site.followers()[0]
+    follower.kill()
+    site.group.configure(http_port=follower.settings["http_port"])
+    site.group.restart()
+    yield
+    site.group.configure()
+    site.group.restart()
+    follower.start()
+    site.settle()
+    yield
+
+
 @fault("SlowStatements")
 def slow_statements(site):
     with site.single() as node:

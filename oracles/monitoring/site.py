@@ -127,13 +127,16 @@ class Prometheus(Process):
 
 
 class Site(contextlib.ExitStack):
-    """A cluster of three nodes with the label `main`, a port for single servers with the label `single`, and Prometheus."""
+    """A cluster of three nodes with the label `main`, a port for single servers with the label `single`, and Prometheus.
+
+    The cluster has a second Raft group. Its node has the label `group`.
+    """
 
     def __init__(self, ndb, folder):
         super().__init__()
         self.ndb, self.folder, self.singles = ndb, folder, 0
         self.certificate, self.key = folder / "cert.pem", folder / "key.pem"
-        *self.ports, self.single_port = [free_port() for _ in range(4)]
+        *self.ports, self.single_port, self.group_port = [free_port() for _ in range(5)]
 
     def issue(self, days):
         """Writes the certificate of all servers, and makes Prometheus trust it. Its key stays the same."""
@@ -154,7 +157,7 @@ class Site(contextlib.ExitStack):
 
     def start_prometheus(self):
         self.issue(90)
-        targets = {"main": self.ports, "single": [self.single_port]}
+        targets = {"main": self.ports, "single": [self.single_port], "group": [self.group_port]}
         self.prometheus = self.enter_context(Prometheus(self.folder, targets))
 
     def start_cluster(self, **settings):
@@ -170,6 +173,15 @@ class Site(contextlib.ExitStack):
             node.start()
         self.settle()
         self.leader().prepare()
+        self.leader().admin("group", "add")
+
+    def start_group(self):
+        """Starts the only node of the second Raft group."""
+        self.group = self.enter_context(Node(self, self.folder / "group", self.group_port))
+        leader = self.leader()
+        self.group.options = ["--join", leader.fields["peer"], "--join-token", leader.admin("token").split()[0]]
+        self.group.options += ["--group", "1"]
+        self.group.start()
 
     def leader(self):
         return wait("a leader", lambda: next((n for n in self.nodes if n.get("/readyz") == "ready: leader"), None))

@@ -66,7 +66,8 @@ class Replica:
         connection = http.client.HTTPConnection(self.node.http, timeout=PATIENCE_S)
         try:
             body = json.dumps({"replica": self.name, "text": self.is_text, **body})
-            connection.request("POST", f"/v1/sync/{route}", body, {"Content-Type": "application/json", **self.login})
+            headers = {"Content-Type": "application/json", "Database": getattr(self.node, "database", "nodedb")}
+            connection.request("POST", f"/v1/sync/{route}", body, headers | self.login)
             response = connection.getresponse()
             self.received.append(response.read().decode())
         finally:

@@ -55,6 +55,26 @@ groups:
           summary: "The cluster {{ $labels.cluster }} keeps holding elections."
           runbook: docs/guides/troubleshooting.md#the-leader-keeps-changing
 
+      - alert: NodeDBGroupUnhealthy
+        # Group 0 hears from all groups, and each other group only from group 0.
+        expr: min by (job, cluster, group) (ndb_group_healthy{group="0"} or (ndb_group_healthy and on (job, instance) ndb_raft_group == 0)) == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The leader of {{ $labels.cluster }} does not reach group {{ $labels.group }}, or that group has a problem."
+          runbook: docs/guides/troubleshooting.md#a-raft-group-is-unhealthy
+
+      - alert: NodeDBGroupsShareLabel
+        # The leader and the backups of one group would hide that the other has none.
+        expr: max by (job, cluster) (ndb_raft_group) != min by (job, cluster) (ndb_raft_group)
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Nodes of several Raft groups have the label {{ $labels.cluster }}."
+          runbook: docs/guides/troubleshooting.md#a-raft-group-is-unhealthy
+
   - name: nodedb-resources
     rules:
       - alert: NodeDBDiskAlmostFull

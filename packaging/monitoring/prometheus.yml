@@ -18,7 +18,7 @@ scrape_configs:
     basic_auth:
       username: prometheus
       password_file: /etc/prometheus/nodedb.password
-    # List every node. Each cluster, and each server outside of a cluster, needs its own value of the label.
+    # List every node. Each Raft group of a cluster, and each server outside of a cluster, needs its own value of the label.
     static_configs:
       - targets: ["localhost:6480"]
         labels:

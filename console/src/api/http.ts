@@ -40,28 +40,64 @@ export const problemOf = (error: unknown): Problem =>
 const token = load<string | null>("token", null);
 const database = load<string | null>("database", null);
 
-/** Stores the session's CSRF token, or forgets it, and starts again. */
-export function restartWith(token: string | null) {
-  save("token", token);
-  save("database", null);
+/** A login session belongs to one Raft group. `database` is one of that group's databases. */
+export interface Login {
+  token: string;
+  database: string | null;
+}
+
+/** The login sessions of this browser in a cluster with several Raft groups. It is `null` for any other server. */
+export const groupLogins = load<Login[] | null>("logins", null);
+const otherLogins = groupLogins?.filter((login) => login.token !== token) ?? [];
+
+/**
+ * Stores the session's CSRF token, or forgets it, and starts again. With several Raft groups the console stays in its
+ * database, and keeps the sessions of the other groups.
+ */
+export function restartWith(next: string | null, hasGroups = groupLogins !== null) {
+  save("logins", hasGroups ? [...otherLogins, ...(next ? [{ token: next, database }] : [])] : null);
+  if (!hasGroups) save("database", null);
+  save("token", next);
   location.reload();
 }
 
-export function switchDatabase(name: string | null) {
+/** Whether the Raft group of a database does not know the session of a token. */
+async function isUnknownIn(name: string | null, token: string) {
+  try {
+    const reply = await fetch("/v1/session", { headers: sessionHeaders({ token, database: name }) });
+    return (await reply.json()).user === null;
+  } catch {
+    return false;
+  }
+}
+
+/** Starts again in another database, with the session of its Raft group. Without one, the login form is shown. */
+export async function switchDatabase(name: string | null) {
+  const present = token ? [groupLogins?.find((login) => login.token === token) ?? { token, database }] : [];
+  const logins = [...present, ...otherLogins];
+  let next = null;
+  for (const login of logins) {
+    if (await isUnknownIn(name, login.token)) continue;
+    next = login.token;
+    break;
+  }
+  if (next !== token) save("logins", logins);
   save("database", name);
+  save("token", next);
   location.reload();
 }
 
+/** The name of the chosen database, or `null` for the default one. */
+export const chosenDatabase = database;
 export const hasToken = token !== null;
-export const hasOtherDatabase = database !== null;
 
 // The cookie is shared by all tabs, so they follow a login or logout in one of them.
 addEventListener("storage", (event) => event.key === "nodedb.token" && location.reload());
 
-export const sessionHeaders = (): Record<string, string> => ({
-  ...(token && { "X-CSRF-Token": token }),
+export const sessionHeaders = (login = { token, database }): Record<string, string> => ({
+  ...(login.token && { "X-CSRF-Token": login.token }),
   // A header carries bytes, so the name is sent as UTF-8.
-  ...(database && { Database: String.fromCharCode(...new TextEncoder().encode(database)) }),
+  ...(login.database && { Database: String.fromCharCode(...new TextEncoder().encode(login.database)) }),
 });
 
 /** The failure that a reply with an error status stands for. An expired session leads to the login form. */

@@ -1,7 +1,7 @@
 // Who is logged in.
 
 import { createContext, use } from "react";
-import { hasToken, request, requestJson, restartWith } from "./http";
+import { groupLogins, hasToken, requestJson, restartWith, sessionHeaders } from "./http";
 
 export interface Session {
   user: string;
@@ -9,6 +9,8 @@ export interface Session {
   /** `none` on a server without passwords. */
   authentication: "session" | "none" | "password" | "token" | "certificate";
   database: string;
+  /** The Raft group of the database, if the cluster has several. */
+  raft_group?: number;
   version: string;
 }
 
@@ -33,12 +35,13 @@ export async function admitsAnybody(): Promise<boolean> {
 export type Credentials = { user: string; password?: string } | { token: string };
 
 export async function logIn(credentials: Credentials) {
-  const reply = await requestJson<{ csrf_token: string }>("/v1/session", { json: credentials });
-  restartWith(reply.csrf_token);
+  const reply = await requestJson<Session & { csrf_token: string }>("/v1/session", { json: credentials });
+  restartWith(reply.csrf_token, reply.raft_group !== undefined);
 }
 
 export async function logOut() {
   // Without its token the cookie is worthless, so the logout holds even if the server does not answer.
-  await request("/v1/session", { method: "DELETE" }).catch(() => {});
-  restartWith(null);
+  const sessions = groupLogins?.map((login) => sessionHeaders(login)) ?? [sessionHeaders()];
+  await Promise.allSettled(sessions.map((headers) => fetch("/v1/session", { method: "DELETE", headers })));
+  restartWith(null, false);
 }

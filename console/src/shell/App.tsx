@@ -19,7 +19,7 @@ import {
   Waypoints,
 } from "lucide-react";
 import { Component, lazy, Suspense, useEffect, useState, type ReactNode } from "react";
-import { hasOtherDatabase, switchDatabase } from "../api/http";
+import { chosenDatabase, problemOf, switchDatabase } from "../api/http";
 import { useRecords } from "../api/query";
 import { fetchSession, logOut, SessionContext, useSession } from "../api/session";
 import { restoreWorkspace } from "../pages/query/tabs";
@@ -69,12 +69,29 @@ export function App() {
       <div className="card">
         <img src="/icon.svg" alt="" width={40} height={40} />
         <h1>{session.error ? "NodeDB" : "Log in to NodeDB"}</h1>
-        {session.error ? <ErrorNote error={session.error} onRetry={session.refetch} /> : <LoginForm />}
-        {session.error && hasOtherDatabase && (
-          <Button onClick={() => switchDatabase(null)}>Open the default database</Button>
+        {!session.error && chosenDatabase !== null && (
+          <p>
+            The Raft group of the database <b>{chosenDatabase}</b> needs its own login.
+          </p>
         )}
+        {session.error ? <ErrorNote error={session.error} onRetry={session.refetch} /> : <LoginForm />}
+        {chosenDatabase !== null && <Button onClick={() => switchDatabase(null)}>Open the default database</Button>}
+        {session.error && /^group \d+ /.test(problemOf(session.error).message) && <OtherDatabase />}
       </div>
     </main>
+  );
+}
+
+/** Leads to a database of another Raft group while that of the chosen database cannot be reached. */
+function OtherDatabase() {
+  return (
+    <form className="stack" action={(form) => switchDatabase(String(form.get("database")))}>
+      <label className="field">
+        Another database
+        <input name="database" autoCapitalize="none" required />
+      </label>
+      <Button type="submit">Open it</Button>
+    </form>
   );
 }
 

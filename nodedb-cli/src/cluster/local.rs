@@ -1,6 +1,7 @@
 //! `ndb cluster local`: a cluster on this machine, for trying and testing.
 //!
-//! Each node is a process of `ndb serve`, with the folder `nodeN` and the log `nodeN.log`.
+//! Each node is a process of `ndb serve`, with the folder `nodeN` and the log `nodeN.log`. Outside of group 0, these names
+//! begin with `groupG-`.
 
 use std::fs::{self, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -24,9 +25,12 @@ const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Args)]
 pub struct Options {
-    /// Nodes to run
+    /// Nodes to run in each group
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     pub nodes: u8,
+    /// Raft groups to run
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
+    pub groups: u16,
     /// Folder for their data and logs; an existing cluster in it is restarted
     #[arg(long, value_name = "DIR", default_value = "ndb-cluster")]
     pub dir: PathBuf,
@@ -53,10 +57,10 @@ impl Process {
     fn start(
         options: &Options,
         key: &KeyOptions,
-        number: u8,
+        (group, number): (u16, u8),
         join: Option<[&str; 2]>,
     ) -> Result<Process> {
-        let data_dir = folder(&options.dir, number);
+        let data_dir = folder(&options.dir, group, number);
         let log = data_dir.with_extension("log");
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("serve").arg("--data-dir").arg(&data_dir);
@@ -72,7 +76,7 @@ impl Process {
         if let Some([address, token]) = join {
             // Other users can read a process's arguments.
             command
-                .args(["--join", address])
+                .args(["--join", address, "--group", &group.to_string()])
                 .env("NODEDB_JOIN_TOKEN", token);
         }
         let errors = OpenOptions::new()
@@ -133,45 +137,69 @@ impl Drop for Process {
     }
 }
 
-fn folder(dir: &Path, number: u8) -> PathBuf {
-    dir.join(format!("node{number}"))
+fn folder(dir: &Path, group: u16, number: u8) -> PathBuf {
+    match group {
+        0 => dir.join(format!("node{number}")),
+        _ => dir.join(format!("group{group}-node{number}")),
+    }
 }
 
-/// Starts the nodes, and waits until they have a leader and all of them vote.
+/// Starts the nodes, and waits until each group has a leader and all its nodes vote.
 pub fn start(options: &Options, key: &KeyOptions) -> Result<Vec<Process>> {
     let secret = key.load()?;
     fs::create_dir_all(&options.dir)
         .with_context(|| format!("cannot create {}", options.dir.display()))?;
-    let first = folder(&options.dir, 1);
-    let is_member = |number: &u8| cluster::is_member(&folder(&options.dir, *number));
-    if !(1..=9).any(|number| is_member(&number)) {
-        init_cluster(&first, secret.as_ref(), None)?;
+    let is_member =
+        |&(group, number): &(u16, u8)| cluster::is_member(&folder(&options.dir, group, number));
+    let places = |groups: u16, nodes: u8| {
+        (0..groups).flat_map(move |group| (1..=nodes).map(move |number| (group, number)))
+    };
+    if !places(1, 9).any(|place| is_member(&place)) {
+        init_cluster(&folder(&options.dir, 0, 1), secret.as_ref(), None)?;
     }
     // The nodes that exist come first, because a new one needs their majority.
-    let members = (1..=9).filter(is_member);
+    let members = places(9, 9).filter(is_member);
     let mut nodes: Vec<Process> = members
-        .map(|n| Process::start(options, key, n, None))
+        .map(|place| Process::start(options, key, place, None))
         .collect::<Result<_>>()?;
+    let (first, address) = (nodes[0].data_dir.clone(), nodes[0].get("peer").to_owned());
     let unlocked = nodes[0].unlock(secret.as_ref())?;
-    let (address, token) = (
-        nodes[0].get("peer").to_owned(),
-        cluster::token(&nodes[0].data_dir, data_key(unlocked.as_ref()))?,
-    );
-    for number in (1..=options.nodes).filter(|number| !is_member(number)) {
+    let first_key = data_key(unlocked.as_ref());
+    let token = cluster::token(&first, first_key)?;
+    for place in places(options.groups, options.nodes).filter(|place| !is_member(place)) {
+        let group = place.0;
+        if group > 0 && !(1..=9).any(|number| is_member(&(group, number))) {
+            wait_until_settled(options, &nodes, secret.as_ref())?;
+            let added = cluster::add_group(&first, first_key)?;
+            if added != group {
+                cluster::remove_group(&first, first_key, added)?;
+                bail!(
+                    "group {group} of this cluster is not in {}",
+                    options.dir.display()
+                );
+            }
+        }
         nodes.push(Process::start(
             options,
             key,
-            number,
+            place,
             Some([&address, &token]),
         )?);
     }
+    wait_until_settled(options, &nodes, secret.as_ref())?;
+    Ok(nodes)
+}
+
+fn wait_until_settled(options: &Options, nodes: &[Process], secret: Option<&Secret>) -> Result<()> {
     let began = Instant::now();
-    for node in &nodes {
-        let unlocked = node.unlock(secret.as_ref())?;
-        while !is_settled(
-            &cluster::status(&node.data_dir, data_key(unlocked.as_ref()))?,
-            &nodes,
-        ) {
+    for node in nodes {
+        let unlocked = node.unlock(secret)?;
+        let (dir, key) = (&node.data_dir, data_key(unlocked.as_ref()));
+        let group = node.get("group");
+        let own = Vec::from_iter(nodes.iter().filter(|other| other.get("group") == group));
+        // A new group serves nothing until it has the directory.
+        let has_directory = || group.is_empty() || cluster::has_directory(dir, key);
+        while !is_settled(&cluster::status(dir, key)?, &own) || !has_directory() {
             if began.elapsed() > START_MAX {
                 bail!(
                     "the cluster has no leader; see the logs in {}",
@@ -182,11 +210,11 @@ pub fn start(options: &Options, key: &KeyOptions) -> Result<Vec<Process>> {
             std::thread::sleep(POLL);
         }
     }
-    Ok(nodes)
+    Ok(())
 }
 
-fn is_settled(known: &[cluster::NodeInfo], nodes: &[Process]) -> bool {
-    let is_voter = |node: &Process| {
+fn is_settled(known: &[cluster::NodeInfo], nodes: &[&Process]) -> bool {
+    let is_voter = |node: &&Process| {
         let mut healthy = known
             .iter()
             .filter(|n| n.role != "learner" && n.problem.is_none());

@@ -20,14 +20,18 @@ const HEADER: [&str; 12] = [
 const QUERY: &str = "SELECT id, role, pg, http, native, peer, lag_seconds, version, active_version, max_version, \
     key_generation, problem FROM pg_catalog.ndb_nodes ORDER BY id";
 
+const GROUP_QUERY: &str =
+    "SELECT raft_group FROM pg_catalog.ndb_databases WHERE name = current_database()";
+
 pub fn print(data_dir: &Path, key: &KeyOptions, url: Option<&str>) -> Result<()> {
     let url = login::chosen_url(url).filter(|_| url.is_some() || !cluster::is_member(data_dir));
-    let (rows, has_leader) = match url {
+    let (rows, group, has_leader) = match url {
         Some(url) => {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;
-            (runtime.block_on(rows_at(&url))?, true)
+            let (rows, group) = runtime.block_on(rows_at(&url))?;
+            (rows, group, true)
         }
         None => {
             let key = cluster::is_member(data_dir).then(|| key.unlock(data_dir));
@@ -37,7 +41,12 @@ pub fn print(data_dir: &Path, key: &KeyOptions, url: Option<&str>) -> Result<()>
             let has_leader = nodes
                 .iter()
                 .any(|node| node.role == "leader" && node.lag_seconds.is_some());
-            (nodes.into_iter().map(row).collect(), has_leader)
+            let group = cluster::group(data_dir, data_key(key.as_ref()))?;
+            (
+                nodes.into_iter().map(row).collect(),
+                group.into(),
+                has_leader,
+            )
         }
     };
     let mut table = Table::new();
@@ -46,6 +55,9 @@ pub fn print(data_dir: &Path, key: &KeyOptions, url: Option<&str>) -> Result<()>
         .set_header(HEADER)
         .add_rows(rows);
     writeln!(std::io::stdout(), "{}", table.trim_fmt())?;
+    if group != 0 {
+        writeln!(std::io::stderr(), "these are the nodes of group {group}")?;
+    }
     if !has_leader {
         writeln!(std::io::stderr(), "the cluster has no leader")?;
     }
@@ -56,7 +68,8 @@ fn seconds(lag: f64) -> String {
     format!("{lag:.3} s")
 }
 
-async fn rows_at(url: &str) -> Result<Vec<Vec<String>>> {
+/// Returns the nodes of the group that serves the URL's database, and the number of that group.
+async fn rows_at(url: &str) -> Result<(Vec<Vec<String>>, i32)> {
     let client = login::connect(url).await?;
     let rows = client.sql(QUERY, &[]).await?.collect().await?;
     ensure!(
@@ -71,10 +84,17 @@ async fn rows_at(url: &str) -> Result<Vec<Vec<String>>> {
         Value::Float8(lag) => seconds(*lag),
         _ => String::new(),
     };
-    Ok(rows
-        .iter()
-        .map(|row| row.values().iter().map(cell).collect())
-        .collect())
+    let nodes = Vec::from_iter(
+        rows.iter()
+            .map(|row| row.values().iter().map(cell).collect()),
+    );
+    // An older release has no groups, and no such view.
+    let placed = async { client.sql(GROUP_QUERY, &[]).await?.collect().await };
+    let placed = placed.await.unwrap_or_default();
+    match placed.first().and_then(|row| row.values().first()) {
+        Some(Value::Int4(group)) => Ok((nodes, *group)),
+        _ => Ok((nodes, 0)),
+    }
 }
 
 fn row(node: NodeInfo) -> Vec<String> {

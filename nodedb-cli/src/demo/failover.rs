@@ -23,6 +23,7 @@ pub async fn run(
     let mut out = io::stdout();
     let mut nodes = local::start(
         &Options {
+            groups: 1,
             nodes: 3,
             dir: dir.to_owned(),
             serve: Vec::new(),

@@ -153,12 +153,15 @@ fn io_uring(config: &Config) -> io::Result<Finding> {
 }
 
 fn archive(config: &Config) -> io::Result<Finding> {
+    // An encrypted directory does not tell its group without the key.
+    let group = nodedb_server::cluster::group(&config.data_dir, None);
+    let group = group.unwrap_or(config.cluster.group);
     let newest = encryption::archive_keys(config).and_then(|keys| {
         let storage = config
             .backups
             .archive
             .clone()
-            .map(|at| Storage::new(at, keys));
+            .map(|at| Storage::new(backup::of_group(&at, group), keys));
         storage
             .map(|storage| backup::newest_archived(&storage, &config.data_dir))
             .transpose()

@@ -26,6 +26,15 @@ const PROVIDERS: &str = "SELECT p.name, issuer, audience, role_claim, jwks, secr
 /// The beginning of each statement that sets a budget.
 pub const BUDGET_BLOCK: &str = "DO 'BEGIN IF NOT EXISTS (SELECT FROM pg_catalog.ndb_budgets";
 
+/// Returns the `ALTER ROLE` within a statement that sets a budget, or `None` for any other statement.
+pub fn change_of_budget(statement: &str) -> Option<String> {
+    let block = crate::split::skip_blank(statement).strip_prefix(BUDGET_BLOCK)?;
+    let (_, change) = block
+        .strip_suffix("; END IF; END'")?
+        .split_once("WHERE NOT rolsuper) THEN ")?;
+    Some(change.replace("''", "'"))
+}
+
 /// Writes a statement for each row of [`BUDGETS`] or [`SHARED`]. Roles belong to the server, so these are not items of the
 /// schema, and they change no budget or payer that the target has set. The target may also lack the roles.
 async fn write_budgets(client: &Client, query: &str, out: &mut Script) -> Result<()> {

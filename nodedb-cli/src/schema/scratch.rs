@@ -64,11 +64,14 @@ impl Target {
         ask(&self.client, &create)
             .await
             .context("a plan needs scratch databases, and so a role with CREATEDB")?;
-        let open = format!(
-            "REVOKE CONNECT ON DATABASE {name} FROM PUBLIC; GRANT CREATE ON DATABASE {name} TO PUBLIC; \
-             ALTER DATABASE {name} ALLOW_CONNECTIONS true"
-        );
-        ask(&self.client, &open).await?;
+        // Outside of Raft group 0, each must be sent by itself.
+        for statement in [
+            format!("REVOKE CONNECT ON DATABASE {name} FROM PUBLIC"),
+            format!("GRANT CREATE ON DATABASE {name} TO PUBLIC"),
+            format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"),
+        ] {
+            ask(&self.client, &statement).await?;
+        }
         let client = login::connect_to_database(&self.url, &name).await?;
         ask(
             &self.client,

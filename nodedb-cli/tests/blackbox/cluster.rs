@@ -2,10 +2,13 @@
 
 mod ancestry;
 mod damage;
+mod groups;
 mod keys;
 mod limits;
 mod links;
 mod peers;
+mod routing;
+mod split;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

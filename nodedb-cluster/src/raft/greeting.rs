@@ -86,7 +86,7 @@ impl Shared {
             node: self.id(),
             address: own_address,
         };
-        let name = server_name(self.profile.cluster, node);
+        let name = server_name(self.profile.cluster, self.profile.group, node);
         let stream = wire::connect(&tls.connector, address, name, preamble, &hello).await?;
         let shown = stream.get_ref().1.peer_certificates();
         let shown = shown.and_then(<[_]>::first).ok_or(ErrorKind::NotFound)?;
@@ -149,6 +149,11 @@ impl Shared {
     pub fn refused_with(&self, response: Response) -> io::Error {
         let (id, code) = (self.id(), SqlState::ObjectNotInPrerequisiteState);
         let message = match &response {
+            Response::Removed if self.leaving().contains(&id) => {
+                format!(
+                    "node {id} was removed from its group, because it has missed a split or that was cancelled"
+                )
+            }
             Response::Removed => format!("node {id} was removed from its cluster"),
             Response::Duplicate(address) => {
                 format!(
@@ -233,7 +238,7 @@ impl Shared {
             address: None,
         };
         // Every certificate also has the name of node 0.
-        let name = server_name(self.profile.cluster, 0);
+        let name = server_name(self.profile.cluster, self.profile.group, 0);
         let preamble = Purpose::Requests.at(OLDEST);
         let mut stream = wire::connect(&tls.connector, contact, name, preamble, &hello).await?;
         let members = match within(CONNECT_MAX, wire::ask(&mut stream, &Request::Nodes)).await? {
@@ -286,6 +291,7 @@ pub async fn introduce(shared: Arc<Shared>) {
 /// Runs until a new node has its first snapshot, and logs what it waits for. Such a node knows no member, and may have
 /// restarted at another address. So it greets the members through `contact`, the address that it was told to join.
 pub async fn announce(shared: Arc<Shared>, contact: Option<String>) {
+    let contact = shared.trust().keyring.home.contact.clone().or(contact);
     let (address, mut logged) = (shared.profile.address.as_str(), Instant::now());
     loop {
         // reason: it is periodic work.

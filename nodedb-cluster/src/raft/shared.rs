@@ -19,6 +19,9 @@ use openraft::{RaftMetrics, ServerState};
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::ancestry::{Ancestry, OUTDATED};
+use crate::departure::Departure;
+use crate::identity::{GroupId, Incarnation};
+use crate::key_delivery::ListedGroup;
 use crate::keyring::{Credential, Trust};
 use crate::lag::Backlog;
 use crate::link::Checked;
@@ -30,7 +33,7 @@ use crate::stall::Stall;
 use crate::tunnels::Tunnels;
 use crate::types::{NodeId, Position, Types, invalid, lock, version_of};
 use crate::version::{Generation, KEY_ROTATION, NodeRecord, OLDEST, Release};
-use crate::wire::{ClientAddresses, Member, Response, Status};
+use crate::wire::{ClientAddresses, Foreign, Member, Response, Status};
 
 /// A node that has not answered for so long counts as unreachable.
 pub const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
@@ -64,6 +67,13 @@ pub enum Event {
     /// A Raft snapshot has arrived from the leader. The server must stop its cores, and then call `Install::run` to replace
     /// its data files with the snapshot.
     Install(Install),
+    /// A split has closed its databases. The server first ends its sessions, and then this node's tenure.
+    Cut,
+    /// This read replica has applied all entries before that of its split. The server must stop its cores and Raft, call
+    /// [`Departure::begin`], and start both again.
+    Split(Box<Departure>),
+    /// The split in which this node has founded its group is done.
+    Adopted,
     /// The node must stop, because it was removed from the cluster or its Raft log has failed.
     Failed(Failure),
 }
@@ -83,6 +93,34 @@ pub trait Host: Send + Sync {
     fn free_bytes(&self) -> u64;
     /// Whether the shards of `replica` have reached the LSN of any of these WAL records.
     fn has_any(&self, replica: &Replica, records: &[u8]) -> bool;
+    /// The other Raft groups that have nodes. `None` unless this node leads, and in group 0 unless it has the directory.
+    fn other_groups(&self) -> Option<Vec<ListedGroup>>;
+    /// Passes a request to the control plane. `from` is `None` for `ndb cluster`. The answer is `None` if this node does not
+    /// serve yet. If the sender is dropped, the request may have had an effect. Dropping the receiver cancels the request.
+    fn answer(&self, from: Option<Foreign>, request: Vec<u8>)
+    -> oneshot::Receiver<Option<Vec<u8>>>;
+    /// Asks the directory how a node gets into another group than this one. `None` means that it must ask again.
+    fn place(&self, group: GroupId, applicant: Applicant) -> BoxFuture<'static, Option<Admission>>;
+}
+
+/// A node that wants to get into a group.
+pub enum Applicant {
+    /// It has no data, and listens at this address.
+    New { address: String, is_replica: bool },
+    /// It has the data of a lost group.
+    Recovered,
+}
+
+/// What the directory says to an [`Applicant`].
+pub enum Admission {
+    /// It must ask one of the nodes at these addresses.
+    JoinAt(Vec<String>),
+    /// It is the first node of this generation of the group. `seeds` become the addresses at which it finds the directory.
+    Found {
+        generation: u32,
+        seeds: Vec<String>,
+    },
+    Refused(String),
 }
 
 /// The state that the Raft thread shares with the node's running cores.
@@ -148,6 +186,7 @@ pub struct View {
 /// What a node tells the other nodes about itself. It is fixed while the node runs.
 pub struct Profile {
     pub cluster: u64,
+    pub group: Incarnation,
     pub node: NodeId,
     /// A random id of this process.
     pub process: u64,
@@ -179,6 +218,7 @@ pub struct Shared {
     pub progress: Progress,
     pub peers: Mutex<BTreeMap<NodeId, Peer>>,
     pub tunnels: Tunnels,
+    pub keepalives: crate::keepalive::Keepalives,
     pub snapshots: crate::snapshot::Transfers,
     /// The Raft term and the time at which this node last asked another node to take over as leader.
     pub handed_over: Mutex<Option<(u64, Instant)>>,
@@ -247,6 +287,15 @@ impl Shared {
     /// The voters of the newest membership in this node's log. There are two sets during a change.
     pub fn voters(&self) -> Vec<BTreeSet<NodeId>> {
         self.metrics(|metrics| metrics.membership_config.get_joint_config().clone())
+    }
+
+    /// The members that leave in a split, by the newest membership in this node's log.
+    pub fn leaving(&self) -> Vec<NodeId> {
+        self.metrics(|metrics| {
+            let all = metrics.membership_config.nodes();
+            let marked = all.filter(|(_, record)| record.leaves_for.is_some());
+            marked.map(|(node, _)| *node).collect()
+        })
     }
 
     pub fn trust(&self) -> Arc<Trust> {

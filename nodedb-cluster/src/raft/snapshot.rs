@@ -230,6 +230,15 @@ pub async fn verify_if_damaged(shared: Arc<Shared>) {
     }
 }
 
+/// Fails for a node that leaves in a split. The files of a snapshot may have records from after the split.
+fn check_stays(shared: &Shared, target: NodeId) -> io::Result<()> {
+    if shared.leaving().contains(&target) {
+        Err(io::Error::other("the node leaves in a split"))
+    } else {
+        Ok(())
+    }
+}
+
 pub async fn send(
     shared: &Shared,
     target: NodeId,
@@ -237,12 +246,15 @@ pub async fn send(
     position: Position,
 ) -> io::Result<SnapshotResponse<Types>> {
     let holds = &shared.snapshots.holds;
+    check_stays(shared, target)?;
     // Before the first wait, so that the log still has the entries after the position.
     let mut sending = holds.begin(target, position.index());
     let mut sent = Err(io::ErrorKind::StorageFull.into());
     if !holds.is_abandoned(target) {
         let stream = shared.connect(target, Purpose::Requests).await?;
         let (files, bytes) = verified_files(shared).await?;
+        // A split may have begun before the files were chosen.
+        check_stays(shared, target)?;
         tracing::info!(node = target, bytes, "sending a snapshot");
         let transfer = Transfer {
             id: u64::from_le_bytes(random()?),

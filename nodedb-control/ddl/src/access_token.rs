@@ -112,7 +112,7 @@ pub fn drop_token<'a>(
         };
         role.tokens.remove(at);
         write(ddl, role).await?;
-        let warning = revocation_warning(&ddl.worker().node.monitor);
+        let warning = revocation_warning(&ddl.worker().node);
         Ok(Outcome::noted(Vec::from_iter(warning)))
     })
 }

@@ -60,6 +60,8 @@ impl Definition {
             | Change::StartEvents(_)
             | Change::StopEvents(_)
             | Change::Written(_)
+            | Change::PutEntry(_)
+            | Change::DropEntry(_)
             | Change::MakeHiddenIndex(_) => return None,
             Change::ChangeCollection(table) => Definition::Table(table.id),
             Change::DropCollection(id) => Definition::Table(*id),

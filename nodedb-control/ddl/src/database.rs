@@ -5,6 +5,7 @@
 //! others to leave.
 
 mod events;
+pub mod remote;
 mod template;
 
 use std::sync::Arc;
@@ -12,9 +13,11 @@ use std::sync::Arc;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::database::{Action, DatabaseStatement, StoredSetting};
 use nodedb_transaction::catalog::dependency::{Address, contents};
+use nodedb_transaction::catalog::object::Object;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::{database, system};
 use nodedb_transaction::node::activity::Activity;
+use nodedb_transaction::node::groups::messages::Removal;
 use nodedb_transaction::persist::store;
 use nodedb_types::access::Access;
 use nodedb_types::database::{Database, StoredSettings};
@@ -263,23 +266,18 @@ async fn take_name(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> 
     }
 }
 
-/// A built-in database has no row before something of it is changed.
 async fn write(ddl: &DdlContext, database: Database) -> Result<()> {
-    let values = database::row(&database)?;
-    if ddl
-        .write(
-            system::NAMESPACES,
-            vec![store::row_replace(system::NAMESPACES, &values)?],
-        )
-        .await?
-        == 0
-    {
-        ddl.write(
-            system::NAMESPACES,
-            vec![store::row_write(system::NAMESPACES, &values)?],
-        )
-        .await?;
+    let old = ddl.catalog().database_by_id(database.id).cloned();
+    if old.is_none_or(|old| *old != database) {
+        ddl.change_directory()?;
     }
+    store(ddl, database).await
+}
+
+/// Writes the row of a database. A built-in one has no row before something of it is changed.
+pub(super) async fn store(ddl: &DdlContext, database: Database) -> Result<()> {
+    let values = database::row(&database)?;
+    ddl.upsert(system::NAMESPACES, &values).await?;
     ddl.note(Change::PutDatabase(Arc::new(database)));
     Ok(())
 }
@@ -395,10 +393,11 @@ async fn create(
 ) -> Result<()> {
     check_may_create(ddl, "create")?;
     let mut new = Database::new(ddl.database(), name, Access::of(ddl.context.info.role));
-    let mut template = "template1";
+    let (mut template, mut group) = ("template1", None);
     for (option, value) in options {
         match &**option {
             "template" => template = value,
+            "raft_group" => group = Some(&**value),
             "owner" => {
                 let owner = ddl.role(&sqlparser::ast::Ident::with_quote('"', value))?;
                 check_member(ddl, &owner)?;
@@ -410,7 +409,10 @@ async fn create(
     }
     let catalogs = &ddl.worker().node.catalogs;
     let shared = catalogs.shared();
-    let owners = shared.all_databases().map(|known| known.access.owner);
+    let group = remote::choose(ddl, group, template)?;
+    let all = shared.all_databases();
+    let beside = all.filter(|known| shared.directory().placement(known.id).group == group);
+    let owners = beside.map(|known| known.access.owner);
     if super::quota::room(ddl, DATABASES_MAX, owners, new.access.owner) == 0 {
         let message = format!(
             "a node can have at most {DATABASES_MAX} databases, and each role is limited to a share of them"
@@ -418,6 +420,7 @@ async fn create(
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }
     take_name(ddl, name, stop).await?;
+    ddl.change_directory()?;
     ddl.keep_role(new.access.owner, stop).await?;
     if catalogs.shared().role_by_id(new.access.owner).is_none() {
         return Err(Failure::new(
@@ -443,28 +446,46 @@ async fn create(
             }
             _ => failure,
         })?;
-    let published = catalogs
-        .get(source.id)
-        .ok_or_else(|| Failure::internal("a database without a catalog"))?;
-    let mut catalog = published.load();
-    // Without rows, one snapshot of the catalog is a consistent copy.
-    if catalog.all_collections().next().is_some() || catalog.all_sequences().next().is_some() {
-        ddl.take(locks::schema_changes_in(source.id), stop).await?;
-        catalog = published.load();
+    if group == 0 {
+        // A split may have taken the template away, and left an empty catalog.
+        ddl.worker().node.check_served(source.id)?;
+        fill(ddl, Some(source.id), new.access.owner, stop).await?;
+    } else {
+        Box::pin(remote::create(ddl, &new, (group, &source), stop)).await?;
     }
-    Box::pin(template::copy(ddl, &catalog, new.access.owner, stop)).await?;
+    write(ddl, new).await
+}
+
+/// Gives a new database of `owner` the contents of a template of this group.
+async fn fill(
+    ddl: &DdlContext,
+    template: Option<DatabaseId>,
+    owner: RoleId,
+    stop: &mut Stop,
+) -> Result<()> {
+    if let Some(template) = template {
+        let published = (ddl.worker().node.catalogs.get(template))
+            .ok_or_else(|| Failure::internal("a database without a catalog"))?;
+        let mut catalog = published.load();
+        // Without rows, one snapshot of the catalog is a consistent copy.
+        if catalog.all_collections().next().is_some() || catalog.all_sequences().next().is_some() {
+            ddl.take(locks::schema_changes_in(template), stop).await?;
+            catalog = published.load();
+        }
+        Box::pin(template::copy(ddl, &catalog, owner, stop)).await?;
+    }
     // `public` belongs to the owner of the database, as in PostgreSQL.
     if let Some(public) = ddl
         .catalog()
         .public()
-        .filter(|public| public.access.owner == RoleId::OWNER && new.access.owner != RoleId::OWNER)
+        .filter(|public| public.access.owner == RoleId::OWNER && owner != RoleId::OWNER)
     {
         let mut public = Arc::unwrap_or_clone(public);
-        public.access.give_to(new.access.owner);
+        public.access.give_to(owner);
         super::namespace::write(ddl, &public).await?;
         ddl.note(Change::MakeNamespace(Arc::new(public)));
     }
-    write(ddl, new).await
+    Ok(())
 }
 
 /// The rights to drop or rename a database.
@@ -493,7 +514,8 @@ async fn rename(ddl: &DdlContext, name: &str, to: &str, stop: &mut Stop) -> Resu
         return Err(Failure::unsupported("renaming the current database"));
     }
     take_name(ddl, to, stop).await?;
-    vacate(ddl, &database, false, stop).await?;
+    ddl.change_directory()?;
+    Box::pin(remote::vacate(ddl, &database, Removal::Rename, stop)).await?;
     ddl.delete(system::NAMES, name_key(name)).await?;
     database.name = to.into();
     write(ddl, database).await
@@ -518,8 +540,37 @@ async fn drop(ddl: &DdlContext, name: &str, is_forced: bool, stop: &mut Stop) ->
         )
         .without_retry());
     }
-    vacate(ddl, &database, is_forced, stop).await?;
+    ddl.change_directory()?;
+    let removal = if is_forced {
+        Removal::ForcedDrop
+    } else {
+        Removal::Drop
+    };
+    let is_remote = Box::pin(remote::vacate(ddl, &database, removal, stop)).await?;
     end_background_work(ddl, stop).await?;
+    if is_remote {
+        // This group may still have a copy from before a split.
+        delete_objects_unchecked(ddl, stop).await?;
+    } else {
+        delete_objects(ddl, stop).await?;
+    }
+    delete_row(ddl, stop).await?;
+    ddl.delete(system::NAMES, name_key(name)).await?;
+    remote::record_drop(ddl, &database, is_remote, stop).await
+}
+
+/// Like [`delete_objects`], when another group has decided on the deletion. So the slot of a subscription does not stop it.
+pub(super) async fn delete_objects_unchecked(ddl: &DdlContext, stop: &mut Stop) -> Result<()> {
+    for object in ddl.catalog().all_objects() {
+        if matches!(object, Object::Subscription(_)) {
+            super::object::delete_unchecked(ddl, object.clone()).await?;
+        }
+    }
+    delete_objects(ddl, stop).await
+}
+
+/// Deletes all that the database of `ddl` contains. It must have no sessions.
+async fn delete_objects(ddl: &DdlContext, stop: &mut Stop) -> Result<()> {
     // Its owner drops what others own in it. No expression runs.
     let owner = &ddl.with_info(|info| info.role = RoleId::OWNER);
     let everything = || {
@@ -550,20 +601,36 @@ async fn drop(ddl: &DdlContext, name: &str, is_forced: bool, stop: &mut Stop) ->
     for schema in catalog.all_namespaces() {
         super::namespace::delete(owner, &schema.name, stop).await?;
     }
-    for id in [NamespaceId::PUBLIC, NamespaceId::DATABASE] {
-        ddl.delete(system::NAMESPACES, ddl.row_key(id.0)).await?;
-    }
-    for known in catalog.all_roles() {
-        if known.settings.contains_key(&Some(database.id))
-            || known.defaults_in(database.id).next().is_some()
+    let public = ddl.row_key(NamespaceId::PUBLIC.0);
+    ddl.delete(system::NAMESPACES, public).await.map(|_| ())
+}
+
+/// Deletes the row of the database of `ddl`, and what the roles have stored for it. Only group 0 changes their settings.
+async fn delete_row(ddl: &DdlContext, stop: &mut Stop) -> Result<()> {
+    ddl.delete(system::NAMESPACES, ddl.row_key(NamespaceId::DATABASE.0))
+        .await?;
+    forget_in_roles(ddl, ddl.worker().node.group() == 0, stop).await?;
+    ddl.note(Change::DropDatabase(ddl.database()));
+    Ok(())
+}
+
+/// Deletes the roles' default privileges in the database of `ddl`. With `has_settings`, it also deletes their settings there.
+pub(super) async fn forget_in_roles(
+    ddl: &DdlContext,
+    has_settings: bool,
+    stop: &mut Stop,
+) -> Result<()> {
+    let id = ddl.database();
+    for known in ddl.catalog().all_roles() {
+        if has_settings && known.settings.contains_key(&Some(id))
+            || known.defaults_in(id).next().is_some()
         {
             let mut role = role::held(ddl, &known.name, |_| Ok(()), stop).await?;
-            role.settings.remove(&Some(database.id));
-            role.defaults.retain(|grant| grant.database != database.id);
+            role.settings
+                .retain(|of, _| !has_settings || *of != Some(id));
+            role.defaults.retain(|grant| grant.database != id);
             role::write(ddl, role).await?;
         }
     }
-    ddl.delete(system::NAMES, name_key(name)).await?;
-    ddl.note(Change::DropDatabase(database.id));
     Ok(())
 }

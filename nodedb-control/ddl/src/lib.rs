@@ -8,6 +8,7 @@ pub mod change;
 pub mod comment;
 pub mod consumer;
 pub mod database;
+pub mod directory;
 pub mod drop;
 pub mod grant;
 pub mod index;

@@ -38,6 +38,8 @@ const DATABASES: u32 = ROLES | 2 << 28;
 const DATABASE_SCHEMAS: u32 = DATABASES | 1 << 27;
 const DATABASE_SESSIONS: u32 = ROLES | 3 << 28;
 const DATABASE_CONTENTS: u32 = DATABASE_SESSIONS | 1 << 27;
+/// The lock on all entries of the directory of groups. No role has the id 0.
+pub(super) const DIRECTORY: CollectionId = CollectionId(EXISTING_ROLES);
 const ID_MASK: u32 = (1 << 28) - 1;
 
 /// Returns the id of the lock on the definition of a collection or a view.
@@ -210,6 +212,7 @@ impl DdlContext {
             };
             self.require_cluster_version(version, &format!("role \"{}\"", role.name))?;
         }
+        self.check_not_dropping(id)?;
         let (lock, is_entitled) = (
             CollectionId(EXISTING_ROLES | id.0 & ID_MASK),
             self.who().has_role(id) || self.may_hold_role(id),
@@ -217,16 +220,28 @@ impl DdlContext {
         self.keep(
             lock,
             is_entitled,
-            move |now| now.role_by_id(id).is_some(),
+            move |now| now.role_by_id(id).is_some() && !now.directory().is_dropping_role(id.0),
             stop,
         )
         .await?;
         match self.catalog().role_by_id(id) {
-            Some(_) => Ok(()),
+            Some(_) => self.check_not_dropping(id),
             None => Err(Failure::new(
                 SqlState::UndefinedObject,
                 "the role was dropped concurrently",
             )),
+        }
+    }
+
+    /// Fails with 55006 while group 0 asks this group whether the role can be dropped.
+    fn check_not_dropping(&self, id: RoleId) -> Result<()> {
+        let catalog = self.worker().node.catalogs.shared();
+        match catalog.role_by_id(id) {
+            Some(role) if catalog.directory().is_dropping_role(id.0) => {
+                let message = format!("role \"{}\" is being dropped", role.name);
+                Err(Failure::new(SqlState::ObjectInUse, message))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use nodedb_expr::name::denied;
 use nodedb_sql::statement::grant::Owned;
 use nodedb_transaction::catalog::dependency::Address;
+use nodedb_transaction::catalog::directory::{Placement, State};
 use nodedb_transaction::catalog::object::{Kind, Ownership};
+use nodedb_transaction::node::Node;
 use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Privilege, merge};
 use nodedb_types::role::Role;
-use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::{Collection, DatabaseId, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
@@ -175,8 +177,27 @@ fn all_objects(catalog: &nodedb_transaction::catalog::Snapshot) -> Vec<(Object, 
 /// Objects in other databases are only counted.
 pub(super) fn dependents(ddl: &DdlContext, role: RoleId) -> Vec<String> {
     let mut lines = dependents_in(&ddl.catalog(), role, true);
-    for other in ddl.worker().node.catalogs.snapshots() {
-        if other.database_id() != ddl.database()
+    lines.extend(counted_dependents(
+        &ddl.worker().node,
+        role,
+        Some(ddl.database()),
+    ));
+    lines
+}
+
+/// Counts what depends on a role in each database that this group has, other than `except`.
+pub(super) fn counted_dependents(
+    node: &Node,
+    role: RoleId,
+    except: Option<DatabaseId>,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    for other in node.catalogs.snapshots() {
+        let Placement { group, state } = other.directory().placement(other.database_id());
+        let is_gone = matches!(state, State::Dropping | State::Orphaned);
+        if Some(other.database_id()) != except
+            && !is_gone
+            && group == node.group()
             && let count @ 1.. = dependents_in(&other, role, false).len()
         {
             let objects = if count == 1 { "object" } else { "objects" };
@@ -189,7 +210,7 @@ pub(super) fn dependents(ddl: &DdlContext, role: RoleId) -> Vec<String> {
     lines
 }
 
-fn dependents_in(
+pub(super) fn dependents_in(
     catalog: &nodedb_transaction::catalog::Snapshot,
     role: RoleId,
     with_databases: bool,

@@ -19,7 +19,7 @@ use nodedb_transaction::random::random;
 use nodedb_transaction::transaction::{Command, StatementContext};
 use nodedb_transaction::write::write_system;
 use nodedb_types::datetime::parse_timestamptz_in;
-use nodedb_types::limits::{ROW_BYTES_MAX, SETTINGS_BYTES_MAX};
+use nodedb_types::limits::{DEFINITION_BYTES_MAX, ROW_BYTES_MAX, SETTINGS_BYTES_MAX};
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::scram::Verifier;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
@@ -27,7 +27,7 @@ use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 use super::attempt::Definition;
 use super::change::{DdlContext, Outcome};
 use super::stop::Stop;
-use super::{grant, locks, owner};
+use super::{directory, grant, locks, owner};
 
 /// The longest SCRAM verifier, in bytes. Its salt is sent to clients that have not logged in.
 const VERIFIER_BYTES_MAX: usize = 512;
@@ -217,6 +217,10 @@ async fn verifier(ddl: &DdlContext, password: String) -> Result<Option<Verifier>
     offload(ddl.worker(), &ddl.context.deadline, new).await
 }
 
+/// With several Raft groups, group 0 limits most of a role's row, and each group its own default privileges. The two parts
+/// must fit one definition wherever they meet.
+const PART_BYTES_MAX: [usize; 2] = [DEFINITION_BYTES_MAX / 16 * 9, DEFINITION_BYTES_MAX / 16 * 6];
+
 /// Only a superuser can make the row of a role more than half full, so a superuser can always change the role.
 fn check_size(ddl: &DdlContext, role: &Role, values: &[Value]) -> Result<()> {
     let bytes = |row: &[Value]| {
@@ -224,13 +228,22 @@ fn check_size(ddl: &DdlContext, role: &Role, values: &[Value]) -> Result<()> {
             .map(nodedb_expr::expr::simple::value_bytes)
             .sum::<usize>()
     };
-    let before = ddl
-        .catalog()
-        .role_by_id(role.id)
-        .map(|old| row(&old))
-        .transpose()?;
-    let most = bytes(&before.unwrap_or_default()).max(ROW_BYTES_MAX / 2);
-    if bytes(values) <= most || ddl.who().is_superuser {
+    // The bytes of all but the default privileges, and of these.
+    let parts = |role: &Role| {
+        let mut shared = role.clone();
+        shared.defaults.clear();
+        let (all, shared) = (bytes(&row(role)?), bytes(&row(&shared)?));
+        Result::Ok([shared, all - shared])
+    };
+    let old = ddl.catalog().role_by_id(role.id);
+    let before = old.map_or(Ok([0; 2]), |old| parts(&old))?;
+    let most = (before[0] + before[1]).max(ROW_BYTES_MAX / 2);
+    let mut fits = bytes(values) <= most || ddl.who().is_superuser;
+    if ddl.worker().node.has_groups() {
+        let now = parts(role)?;
+        fits &= (0..2).all(|at| now[at] <= before[at].max(PART_BYTES_MAX[at]));
+    }
+    if fits {
         return Ok(());
     }
     let message = format!("the definition of role \"{}\" is too large", role.name);
@@ -240,6 +253,17 @@ fn check_size(ddl: &DdlContext, role: &Role, values: &[Value]) -> Result<()> {
 
 pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {
     ddl.lock(Definition::Role(role.id)).await?;
+    // Default privileges belong to the group of their database. The catalog of a new database may have an older role.
+    let is_same = |catalog: &Snapshot| {
+        catalog.role_by_id(role.id).is_some_and(|old| {
+            let (mut old, defaults) = (Role::clone(&old), role.defaults.clone());
+            old.defaults = defaults;
+            old == role
+        })
+    };
+    if !is_same(&ddl.catalog()) && !is_same(&ddl.worker().node.catalogs.shared()) {
+        ddl.change_directory()?;
+    }
     let values = row(&role)?;
     check_size(ddl, &role, &values)?;
     let (id, command) = (role.id, &ddl.command);
@@ -379,6 +403,7 @@ pub async fn create(
 
 /// Stores a role under a new name. Fails with 42710 if another transaction has taken that name.
 async fn insert(ddl: &DdlContext, role: Role, stop: &mut Stop) -> Result<()> {
+    ddl.change_directory()?;
     let row = store::row_write(system::ROLES, &row(&role)?)?;
     let written = stop.unless(ddl.write(system::ROLES, vec![row])).await?;
     written.map_err(|failure| match failure.code() {
@@ -402,7 +427,7 @@ pub async fn alter(
     let is_revoked = role.password != password || !role.has(Right::Login);
     // Forks follow the password of the built-in superuser.
     if could_log_in && is_revoked && role.id != RoleId::OWNER {
-        notices.extend(revocation_warning(&ddl.worker().node.monitor));
+        notices.extend(revocation_warning(&ddl.worker().node));
     }
     write(ddl, role).await?;
     Ok(Outcome::noted(notices))
@@ -478,6 +503,7 @@ pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -
 }
 
 async fn remove(ddl: &DdlContext, name: &str) -> Result<()> {
+    ddl.change_directory()?;
     let key = Value::Text(name.to_owned());
     ddl.delete(system::ROLES, key).await?;
     ddl.note(Change::DropRole(name.into()));
@@ -534,8 +560,13 @@ pub async fn drop_roles(
             return Err(required(name));
         }
         check_pays_for_none(ddl, &role)?;
+        ddl.change_directory()?;
         ddl.end_role(role.id, stop).await?;
-        let dependents = owner::dependents(ddl, role.id);
+        let mut dependents = owner::dependents(ddl, role.id);
+        match Box::pin(directory::remote_dependents(ddl, role.id, stop)).await {
+            Err(failure) if dependents.is_empty() => return Err(failure),
+            remote => dependents.extend(remote.unwrap_or_default()),
+        }
         if !dependents.is_empty() {
             let message =
                 format!("role \"{name}\" cannot be dropped because some objects depend on it");
@@ -561,7 +592,7 @@ pub async fn drop_roles(
     }
     // Each missing role has a notice.
     if notices.len() < names.len() {
-        notices.extend(revocation_warning(&ddl.worker().node.monitor));
+        notices.extend(revocation_warning(&ddl.worker().node));
     }
     Ok(Outcome::noted(notices))
 }

@@ -2,8 +2,8 @@
 //! uses the same admission, TLS and login.
 //!
 //! The listener thread accepts connections and passes each to a worker that responds. [`outbound`] is the
-//! HTTP client of webhooks and of the exporter of traces ([`otlp`]). In a cluster, followers [`relay`] their clients
-//! to the leader. [`peer`] connects nodes by their public keys.
+//! HTTP client of webhooks and of the exporter of traces ([`otlp`]). In a cluster, nodes [`relay`] their clients
+//! to the leader of the right Raft group. [`peer`] connects nodes by their public keys.
 
 mod arrow_stream;
 pub mod buffers;

@@ -7,14 +7,16 @@ use std::rc::Rc;
 use futures::future::{BoxFuture, LocalBoxFuture, select};
 use nodedb_bridge::budget::descriptors::Opening;
 use nodedb_transaction::node::activity::Protocol;
+use nodedb_transaction::node::cluster::Role;
 use nodedb_transaction::node::{Node, Worker};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::admission::{Admission, claimant_of};
+use crate::listener::introduction::{ACCEPTED, Introduction};
 use crate::listener::round_robin;
-use crate::relay::{ACCEPTED, INTRODUCTION_MAX, Introduction, PROTOCOLS, Peers};
+use crate::relay::{INTRODUCTION_MAX, PROTOCOLS, Peers, Sender};
 use crate::shared::Listening;
 use crate::stream::Stream;
 use crate::{Serve, line, native, pgwire};
@@ -41,7 +43,7 @@ pub fn serve(
             accepted = node.shutdown.unless_begun(accepted, || true) => accepted,
             () = evicted => None,
         };
-        let Some(Ok(Ok((mut stream, protocol, follower)))) = accepted else {
+        let Some(Ok(Ok((mut stream, protocol, sender)))) = accepted else {
             return;
         };
         drop(opening);
@@ -61,30 +63,43 @@ pub fn serve(
                 return;
             }
         };
-        // The session of a follower that is cut off must not keep its locks.
+        // The session of a node that is cut off must not keep its locks.
         let served = pin!(admission.serve(eviction, served));
-        select(served, peers.node_lost(follower)).await;
+        select(served, sender.lost).await;
     })
 }
 
-pub(crate) async fn accept(
+async fn accept(
     node: &Node,
     peers: &dyn Peers,
     socket: TcpStream,
-) -> io::Result<(Stream, Protocol, u64)> {
-    let cluster = node.cluster().filter(|cluster| cluster.is_leading());
+) -> io::Result<(Stream, Protocol, Sender)> {
+    let cluster = node.cluster();
+    let cluster = cluster.filter(|cluster| cluster.is_leading() || node.has_groups());
     let cluster = cluster.ok_or(io::ErrorKind::ConnectionRefused)?;
-    let (mut tunnel, follower) = peers.accept(socket).await?;
-    let mut bytes = vec![0; usize::from(tunnel.read_u16_le().await?)];
-    tunnel.read_exact(&mut bytes).await?;
-    let introduction: Introduction = serde_json::from_slice(&bytes)?;
-    let protocol = PROTOCOLS
-        .into_iter()
-        .find(|p| p.name() == introduction.protocol);
+    let (mut tunnel, sender) = peers.accept(socket).await?;
+    if let Some((group, generation)) = sender.other_group
+        && !node.catalogs.shared().directory().admits(group, generation)
+    {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    let mut client = Introduction::receive(&mut tunnel).await?;
+    client.is_from_other_group = sender.other_group.is_some();
+    let protocol = PROTOCOLS.into_iter().find(|p| p.name() == client.protocol);
     let protocol = protocol.ok_or(io::ErrorKind::InvalidData)?;
+    let leads = cluster.is_leading();
+    // Only this protocol decides by itself whether a follower may serve its client.
+    let follows = client.accepts_follower
+        && matches!(protocol, Protocol::Postgres)
+        && cluster.role() == Role::Following;
+    if !leads && !follows {
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
     tunnel.write_u8(ACCEPTED).await?;
     tunnel.flush().await?;
-    let mut stream = Stream::relayed(tunnel, introduction);
-    stream.require_lease(cluster.replica.clone());
-    Ok((stream, protocol, follower))
+    let mut stream = Stream::relayed(tunnel, client);
+    if leads {
+        stream.require_lease(cluster.replica.clone());
+    }
+    Ok((stream, protocol, sender))
 }

@@ -11,12 +11,13 @@ use nodedb_ddl::change::Outcome;
 use nodedb_ddl::statement::role_name;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::name;
+use nodedb_sql::parse::Parsed;
 use nodedb_sql::statement::access_token::{Restricted, TokenStatement};
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::access_token::Restriction;
 use nodedb_types::datetime::parse_interval;
 use nodedb_types::role::{Right, Role};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast::Ident;
 
 use super::execution::{Execution, Tag};
@@ -51,15 +52,45 @@ fn shown_columns() -> Arc<[ResultColumn]> {
 
 pub(super) async fn run_token_statement(
     session: &Session,
-    statement: &TokenStatement,
+    (statement, parsed): (&TokenStatement, &Parsed),
     deadline: &Deadline,
 ) -> Result<Execution> {
+    let routines = match statement {
+        TokenStatement::Show => return show_tokens(session),
+        TokenStatement::Create {
+            restricted: Some(clause),
+            ..
+        } => resolved(session, clause)?,
+        _ => Vec::new(),
+    };
+    let (notices, token) = if session.forwards() {
+        session.forward(parsed, &routines, deadline).await?
+    } else {
+        change(session, statement, routines, deadline).await?
+    };
+    let Some(token) = token else {
+        return Ok(Execution::done(Tag::Plain("DROP TOKEN")).with_notices(notices));
+    };
+    let columns = created_columns();
+    let batches = rows(&columns, vec![vec![text(token)]])?;
+    Ok(Execution::ready(columns, CREATED, batches).with_notices(notices))
+}
+
+/// Runs `CREATE TOKEN` or `DROP TOKEN` in this group, and returns the notices and the new token. `routines` are those of the
+/// clause `RESTRICTED`.
+pub(super) async fn change(
+    session: &Session,
+    statement: &TokenStatement,
+    routines: Vec<RelationName>,
+    deadline: &Deadline,
+) -> Result<(Vec<Failure>, Option<String>)> {
     let own = &*session.info.user;
     let role = |name: &Option<Ident>| match name {
         Some(name) => role_name(name, &session.info),
         None => Ok(own.to_owned()),
     };
-    match statement {
+    let made = Rc::new(Cell::new(None));
+    let (tag, task) = match statement {
         TokenStatement::Create {
             name,
             role: of,
@@ -68,24 +99,18 @@ pub(super) async fn run_token_statement(
         } => {
             let (name, role) = (name::fold(name)?, role(of)?);
             let valid_for = parse_interval(valid_for)?;
-            let restriction = restricted
-                .as_ref()
-                .map(|own| resolved(session, own))
-                .transpose()?;
-            let made = Rc::new(Cell::new(String::new()));
+            let restriction = restricted.as_ref().map(|clause| Restriction {
+                is_read_only: clause.is_read_only,
+                routines,
+            });
             let result = made.clone();
             let task = move |ddl, mut stop| async move {
                 let stop = &mut stop;
                 let token = access_token::create(&ddl, name, &role, valid_for, restriction, stop);
-                result.set(token.await?);
+                result.set(Some(token.await?));
                 Ok(Outcome::Done)
             };
-            session
-                .change_schema("CREATE TOKEN", deadline, schema::boxed(task))
-                .await?;
-            let columns = created_columns();
-            let batches = rows(&columns, vec![vec![text(made.take())]])?;
-            Ok(Execution::ready(columns, CREATED, batches))
+            ("CREATE TOKEN", schema::boxed(task))
         }
         TokenStatement::Drop {
             name,
@@ -97,12 +122,12 @@ pub(super) async fn run_token_statement(
                 let stop = &mut stop;
                 access_token::drop_token(&ddl, &name, &role, if_exists, stop).await
             };
-            session
-                .change_schema("DROP TOKEN", deadline, schema::boxed(task))
-                .await
+            ("DROP TOKEN", schema::boxed(task))
         }
-        TokenStatement::Show => show_tokens(session),
-    }
+        TokenStatement::Show => return Err(Failure::internal("SHOW TOKENS changes nothing")),
+    };
+    let mut done = session.change_schema(tag, deadline, task).await?;
+    Ok((std::mem::take(&mut done.notices), made.take()))
 }
 
 /// The tokens of all roles for a superuser, for others their own.
@@ -129,7 +154,7 @@ fn show_tokens(session: &Session) -> Result<Execution> {
 }
 
 /// Looks up the routines of the clause `RESTRICTED`. Fails with 42883 for an unknown one.
-fn resolved(session: &Session, clause: &Restricted) -> Result<Restriction> {
+fn resolved(session: &Session, clause: &Restricted) -> Result<Vec<RelationName>> {
     let mut routines = Vec::new();
     for written in &clause.routines {
         let (schema, name) = name::relation(written)?;
@@ -144,10 +169,7 @@ fn resolved(session: &Session, clause: &Restricted) -> Result<Restriction> {
         };
         routines.push(found.first().ok_or_else(missing)?.name.clone());
     }
-    Ok(Restriction {
-        is_read_only: clause.is_read_only,
-        routines,
-    })
+    Ok(routines)
 }
 
 fn clause(restriction: &Restriction) -> Value {

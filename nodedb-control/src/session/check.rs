@@ -212,14 +212,13 @@ fn led_cluster<'a>(session: &'a Session, statement: &str) -> Result<&'a Cluster>
     Ok(cluster)
 }
 
-/// Runs `ROTATE CLUSTER KEYS`. It returns the new generation of keys, and the nodes that have not taken them yet.
+/// Runs `ROTATE CLUSTER KEYS`. It returns the new generation of keys, and the nodes and groups that have not taken them yet.
 pub(super) async fn rotate_keys(session: &Session, deadline: &Deadline) -> Result<Execution> {
     const TAG: &str = "ROTATE CLUSTER KEYS";
     // A rollback could not undo it.
     session.check_alone(TAG)?;
     let cluster = led_cluster(session, TAG)?;
     let (generation, waiting) = deadline.guard(cluster.raft.rotate_keys()).await??;
-    let waiting: Vec<String> = waiting.iter().map(u64::to_string).collect();
     let waiting = Some(waiting.join(", ")).filter(|nodes| !nodes.is_empty());
     let row = vec![
         Value::Int8(generation.into()),

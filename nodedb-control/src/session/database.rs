@@ -48,6 +48,18 @@ fn stored_settings(catalog: &Snapshot, role: &Role) -> Vec<(String, String)> {
         .collect()
 }
 
+/// Fails unless background work may begin in the worker's database.
+fn check_open(worker: &Worker) -> Result<()> {
+    let (node, id) = (&worker.node, worker.database());
+    locks::check_not_dropped(worker)?;
+    // The node's own work uses the built-in databases of every group.
+    if id.0 < DatabaseId::CREATED_MIN || node.runs_jobs_of(id) {
+        Ok(())
+    } else {
+        node.check_served(id)
+    }
+}
+
 impl Session {
     /// Creates a session for an authenticated user. `parameters` are the settings that the client asked for. `secret` is
     /// the key that a cancel request must present; it is empty if the client cannot send such requests.
@@ -74,6 +86,9 @@ impl Session {
         let worker = &origin
             .database
             .map_or_else(|| Ok(worker.clone()), |id| worker.with_database(id))?;
+        if origin.client.is_some() {
+            worker.node.check_served(worker.database())?;
+        }
         let catalog = worker.catalog.load();
         principal.check(&worker.node)?;
         if matches!(principal.basis(), Some(Basis::Provider(own, _)) if *own != worker.database()) {
@@ -181,7 +196,7 @@ impl Session {
             registered.cancel.attach_to_task();
         } else {
             // It is registered, so `DROP DATABASE` either ends it or is seen here.
-            locks::check_not_dropped(worker)?;
+            check_open(worker)?;
         }
         let info = SessionInfo {
             user: role.name.to_string(),
@@ -262,6 +277,7 @@ impl Session {
             return Err(Failure::new(SqlState::InvalidAuthorization, message));
         }
         let database = catalog.database_named(&self.info.database)?;
+        node.check_served(id)?;
         if is_locked || database.id != id || !database.allows_connections {
             let message = format!(
                 "database \"{}\" is not currently accepting connections",
@@ -493,11 +509,15 @@ impl Session {
         let done = self
             .schema_change(context, tag, schema::boxed(task))
             .await?;
-        // The status in memory must show which of the copied consumers are paused.
-        let copied = nodedb_transaction::catalog::consumer::all(&worker.catalog.load());
-        for consumer in copied {
-            nodedb_transaction::persist::consumer::load(&worker, consumer.id).await?;
-        }
-        Ok(done)
+        load_consumers(&worker).await.map(|()| done)
     }
+}
+
+/// Makes the status in memory show which consumers of a new database are paused.
+pub(super) async fn load_consumers(worker: &Rc<Worker>) -> Result<()> {
+    let copied = nodedb_transaction::catalog::consumer::all(&worker.catalog.load());
+    for consumer in copied {
+        nodedb_transaction::persist::consumer::load(worker, consumer.id).await?;
+    }
+    Ok(())
 }

@@ -26,6 +26,7 @@
 //! | `policy_changes` | plans that a change of row policies has overtaken |
 //! | [`kept`] | memory that stays between statements |
 //! | `database` | admission to a database, and creating and dropping one |
+//! | [`groups`] | requests of other Raft groups; statements that run in group 0 |
 //! | [`authority`] | the current role, `SET ROLE` |
 //! | [`end_user`], [`budget`] | restricted sessions; the ceilings of a role |
 //! | `maintenance` | the sessions of background jobs; `backfill_mode` |
@@ -47,6 +48,7 @@ pub mod end_user;
 pub mod execution;
 pub mod explain;
 mod fork;
+pub mod groups;
 mod inner;
 pub mod kept;
 pub mod key_operation;

@@ -13,7 +13,7 @@ use nodedb_ddl::object::extension::script::{self, Script, Step};
 use nodedb_ddl::object::subscription::changes_slot;
 use nodedb_ddl::stop::{self, Stop};
 use nodedb_ddl::table::{create, materialized, rewrite};
-use nodedb_ddl::{attempt, consumer, quota, statement};
+use nodedb_ddl::{attempt, consumer, directory, quota, statement};
 use nodedb_query::plans::{Declared, Prepared};
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
@@ -28,15 +28,17 @@ use nodedb_sql::statement::trigger::{Action, TriggerStatement};
 use nodedb_sql::statement::view::CreateMaterializedView;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::groups::messages::Forwarded;
 use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{StatementContext, Transaction};
 use nodedb_transaction::write::audit::By;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
+use super::groups::forward;
 use super::routine::calling;
 use super::{Session, temporary, utility};
 
@@ -52,6 +54,19 @@ where
     T: Future<Output = Result<Outcome>> + 'static,
 {
     Box::new(move |ddl, stop| Box::pin(task.clone()(ddl, stop)))
+}
+
+/// The command tag of a schema change, given that of its syntax.
+fn tag_of(statement: &SchemaStatement, tag: &'static str) -> &'static str {
+    match statement {
+        // `ALTER GROUP … ADD USER` grants a role too.
+        _ if tag == "ALTER ROLE" => tag,
+        SchemaStatement::Grant(GrantStatement::Roles { change, .. }) if change.is_grant => {
+            "GRANT ROLE"
+        }
+        SchemaStatement::Grant(GrantStatement::Roles { .. }) => "REVOKE ROLE",
+        _ => tag,
+    }
 }
 
 impl Session {
@@ -130,8 +145,18 @@ impl Session {
                     transaction.undo(&undo_point, false).await?
                 }
                 _ if !is_alone => {}
-                Ok(Outcome::Done | Outcome::Noted(_)) => transaction.commit(&context).await?,
-                _ => transaction.roll_back().await,
+                Ok(Outcome::Done | Outcome::Noted(_)) => {
+                    transaction.commit(&context).await?;
+                    let work = &transaction.deferred.directory;
+                    if let Some(warning) = Box::pin(work.acknowledge(&context.worker)).await {
+                        let notices = [changed?.into_notices(), vec![warning]];
+                        return Ok(Outcome::Noted(notices.concat()));
+                    }
+                }
+                _ => {
+                    transaction.roll_back().await;
+                    Box::pin(transaction.deferred.directory.cancel(&context.worker)).await;
+                }
             }
             changed
         };
@@ -194,7 +219,7 @@ impl Session {
         (prepared, parameters): (&Prepared, &Arc<[Value]>),
         deadline: &Deadline,
     ) -> Result<Execution> {
-        let tag = prepared.parsed.syntax.tag;
+        let tag = tag_of(statement, prepared.parsed.syntax.tag);
         let mut statement = temporary::with_temporary_name(self, statement.clone())?;
         self.check_stored_setting(&mut statement)?;
         if let SchemaStatement::CreateTable(table) = &mut statement
@@ -207,19 +232,17 @@ impl Session {
         }
         let acts_at_commit =
             matches!(&statement, SchemaStatement::CreateTable(table) if table.at_commit.is_some());
-        let tag = match &statement {
-            // `ALTER GROUP … ADD USER` grants a role too.
-            _ if tag == "ALTER ROLE" => tag,
-            SchemaStatement::Grant(GrantStatement::Roles { change, .. }) if change.is_grant => {
-                "GRANT ROLE"
-            }
-            SchemaStatement::Grant(GrantStatement::Roles { .. }) => "REVOKE ROLE",
-            _ => tag,
-        };
         let starts_later = self.is_in_transaction()
             && matches!(&statement, SchemaStatement::Trigger(TriggerStatement { action: Action::Create(new), .. }) if new.is_async);
         let of_script = member::target(&statement, &self.catalog())?;
         let mut done = match statement {
+            _ if forward::is_on_directory(&statement) && self.forwards() => {
+                let (notices, _) = Box::pin(self.forward(&prepared.parsed, &[], deadline)).await?;
+                Execution::done(Tag::Plain(tag)).with_notices(notices)
+            }
+            _ if forward::is_on_owned(&statement) && self.forwards() => {
+                Box::pin(self.change_owned(statement, &prepared.parsed, deadline)).await?
+            }
             _ if script::is_needed(&statement, &self.catalog())? => {
                 Box::pin(self.run_scripts(&statement, tag, deadline)).await?
             }
@@ -286,6 +309,64 @@ impl Session {
             temporary::begin_at_commit(self).await?;
         }
         Ok(done)
+    }
+
+    /// Whether a statement on the directory must go to group 0 now. One that is part of a transaction cannot (G1).
+    pub(super) fn forwards(&self) -> bool {
+        self.worker.node.group() != 0
+            && !self.is_in_transaction()
+            && self.inner.deadline().is_none()
+            && self.definer.is_none()
+            && !self.principal().is_restricted()
+    }
+
+    /// Runs a statement in group 0 with this session's roles, as [`forward::send`] does. `routines` are those of a
+    /// restricted token.
+    pub(super) async fn forward(
+        &self,
+        parsed: &Parsed,
+        routines: &[RelationName],
+        deadline: &Deadline,
+    ) -> Result<(Vec<Failure>, Option<String>)> {
+        let activity = self.activity();
+        let named = |own: &RelationName| (own.schema().to_owned(), (**own).to_owned());
+        let statement = Forwarded {
+            // The text of a parsed statement has no password.
+            text: nodedb_sql::print::text(&parsed.statement),
+            database: self.worker.database().0,
+            roles: [activity.role.0, self.login.id.0, self.info.role.0],
+            needs_login: activity.needs_login,
+            settings: forward::settings(&self.settings, &parsed.statement)?,
+            client: activity.origin.client,
+            protocol: activity.origin.protocol.name().to_owned(),
+            routines: routines.iter().map(named).collect(),
+        };
+        forward::send(&self.worker, statement, deadline).await
+    }
+
+    /// Runs `REASSIGN OWNED` or `DROP OWNED` outside of group 0. If it concerns a database, group 0 does that part first.
+    async fn change_owned(
+        &self,
+        statement: SchemaStatement,
+        parsed: &Parsed,
+        deadline: &Deadline,
+    ) -> Result<Execution> {
+        let task =
+            move |ddl, mut stop| async move { statement::run(&ddl, statement, &mut stop).await };
+        let run = || self.change_schema(parsed.syntax.tag, deadline, boxed(task.clone()));
+        match run().await {
+            Err(failure) if directory::needs_group_zero(&failure) => {
+                let (notices, _) = self.forward(parsed, &[], deadline).await?;
+                let mut done = run().await?;
+                let new = notices
+                    .into_iter()
+                    .filter(|own| !done.notices.contains(own));
+                let new = Vec::from_iter(new);
+                done.notices.extend(new);
+                Ok(done)
+            }
+            done => done,
+        }
     }
 
     /// Installs or updates an extension that consists of scripts.

@@ -18,6 +18,7 @@ use nodedb_transaction::node::activity::Protocol;
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::transaction::Transaction;
 use nodedb_transaction::write;
+use nodedb_types::notice::Level;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
@@ -378,7 +379,15 @@ impl Session {
                 Some(transaction) => {
                     let mut context = self.statement_context([].into(), deadline);
                     context.command = None;
-                    transaction.commit(&context).await
+                    let committed = transaction.commit(&context).await;
+                    let work = &transaction.deferred.directory;
+                    if committed.is_ok()
+                        && work.is_pending()
+                        && let Some(warning) = Box::pin(work.acknowledge(&self.worker)).await
+                    {
+                        self.notify_client(Level::Warning, warning);
+                    }
+                    committed
                 }
                 None => Ok(()),
             };

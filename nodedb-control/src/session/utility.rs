@@ -221,7 +221,12 @@ impl Session {
                 Err(Failure::internal("a query was not bound"))
             }
             Statement::AccessToken(token) => {
-                Box::pin(access_token::run_token_statement(self, token, &deadline)).await
+                Box::pin(access_token::run_token_statement(
+                    self,
+                    (token, parsed),
+                    &deadline,
+                ))
+                .await
             }
             Statement::Cursor(cursor) => {
                 Box::pin(self.run_cursor(prepared, cursor, parameters, &deadline)).await

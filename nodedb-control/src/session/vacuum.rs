@@ -197,6 +197,7 @@ async fn of_file_sets(session: &Session, scopes: &[Scope]) -> Result<Vec<Failure
     let is_covered = |entry: &Entry| {
         scopes.iter().any(|scope| match scope {
             Scope::Table(id) => entry.table == *id && entry.database == catalog.database_id(),
+            Scope::Split => false,
             // Nobody can vacuum a database that was dropped.
             Scope::Database(id) => {
                 entry.database == *id

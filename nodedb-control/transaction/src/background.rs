@@ -64,7 +64,7 @@ impl JobContext {
     }
 }
 
-/// Runs a background job once for each database. Every database has its own instance of the job.
+/// Runs a background job once for each open database. Every database has its own instance of the job.
 pub struct InEachDatabase<J> {
     new: Box<dyn Fn() -> J + Send>,
     jobs: HashMap<DatabaseId, J>,
@@ -83,7 +83,7 @@ impl<J: BackgroundJob> BackgroundJob for InEachDatabase<J> {
     /// A failure in one database does not keep the job from the others. The first is returned.
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (catalogs, mut outcome) = (context.worker.node.catalogs.all(), Ok(()));
+            let (catalogs, mut outcome) = (context.worker.node.open_catalogs(), Ok(()));
             self.jobs
                 .retain(|id, _| catalogs.iter().any(|catalog| catalog.database == *id));
             for catalog in catalogs.into_iter().take_while(|_| !context.must_stop()) {

@@ -75,7 +75,7 @@ impl BackgroundJob for AutoAnalyze {
 
 impl AutoAnalyze {
     async fn pass(&mut self, worker: &Worker) {
-        let (all, catalogs) = (&worker.node.sessions.tables, worker.node.catalogs.all());
+        let (all, catalogs) = (&worker.node.sessions.tables, worker.node.open_catalogs());
         if self.run == 0 {
             // Nothing is known about these tables, so their first use makes them due. Later tables begin empty.
             for catalog in &catalogs {

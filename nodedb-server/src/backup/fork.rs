@@ -10,7 +10,7 @@ use nodedb_data::backup::fork::{self, ForkTask};
 use nodedb_data::backup::make::Cores;
 use nodedb_data::backup::{Wanted, check_wanted};
 use nodedb_data::core::run::IoChoice;
-use nodedb_transaction::node::{Node, consumers::has_groups};
+use nodedb_transaction::node::{Node, consumers::has_consumer_groups};
 use nodedb_types::lineage::HistoryId;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -70,8 +70,9 @@ impl NodeBackups {
         // It is read before the fork's timestamp is taken, so the fork has the positions that the consumers had saved.
         let consumers = &node.sessions.consumers;
         let read_to = consumers.read_to.load(Ordering::SeqCst);
-        let unread_bytes =
-            || (read_to > 0 && !has_groups(node)).then(|| consumers.logged_bytes() - read_to);
+        let unread_bytes = || {
+            (read_to > 0 && !has_consumer_groups(node)).then(|| consumers.logged_bytes() - read_to)
+        };
         let (stored, database) = (
             data_dir::read_manifest(&source.data_dir, &source.manifest)?,
             random_word()?,

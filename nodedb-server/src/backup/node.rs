@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nodedb_bridge::port::{ArchiveCounts, BackupReport, BackupStatus, Backups};
+use nodedb_cluster::admin;
 use nodedb_data::backup::base::{self, NewBase};
 use nodedb_data::backup::contents::Contents;
 use nodedb_data::backup::make::{BackupWriter, Cores, Cut, Source, Task};
@@ -41,7 +42,9 @@ const LOCATIONS_MAX: usize = 16;
 /// Makes the backups of one set of planes.
 pub(crate) struct NodeBackups {
     pub(super) source: Source,
+    /// Its archive is that of the group.
     pub(super) config: BackupConfig,
+    group: u16,
     pub(super) keys: Keys,
     pub(super) cores: Arc<NodeCores>,
     pub(super) reserve: Arc<Reserve>,
@@ -100,9 +103,17 @@ impl NodeBackups {
         };
         // The wall clock may have been ahead at the last backup.
         let now_ms = cores.clock.time().unix_ms();
+        let group = if admin::is_member(&source.data_dir) {
+            admin::group(&source.data_dir, source.key.as_ref())?
+        } else {
+            0
+        };
+        let mut config = config.clone();
+        config.archive = config.archive.map(|root| super::of_group(&root, group));
         Ok(NodeBackups {
             keys,
-            config: config.clone(),
+            config,
+            group,
             cores: Arc::new(cores),
             reserve,
             archive_counts: Mutex::default(),
@@ -417,7 +428,8 @@ pub(super) fn report(writer: &mut BackupWriter) -> BackupReport {
 
 impl Backups for NodeBackups {
     fn make(&self, target: &str, cancelled: Arc<AtomicBool>) -> Result<BackupReport> {
-        let (location, keys) = (Location::parse(target)?, self.keys.clone());
+        let location = super::of_group(&Location::parse(target)?, self.group);
+        let keys = self.keys.clone();
         if fork::is_fork(&self.source.data_dir) {
             return Err(fork::refusal("write a backup"));
         }

@@ -27,6 +27,8 @@ use crate::data_dir::{self, random_word};
 
 /// The folder in which each node of a cluster has an archive of its own, named by its id.
 const NODES: &str = "nodes";
+/// The folder in which each Raft group other than group 0 has its backups, named by its number.
+const GROUPS: &str = "groups";
 /// Space that a backup leaves on its disk, bytes: the node may write to the same one.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 /// How often an answer without a checksum is read in order to confirm it.
@@ -134,6 +136,14 @@ impl Storage {
         Ok(ids)
     }
 
+    /// Returns the numbers of the other Raft groups that keep backups at this location, which is that of group 0.
+    pub fn other_groups(&self) -> Result<Vec<u16>> {
+        let names = self.join(GROUPS).for_reading()?.list()?;
+        let mut all: Vec<u16> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        all.sort_unstable();
+        Ok(all)
+    }
+
     /// Returns this location and the archives of all nodes under it.
     pub(super) fn with_nodes(&self) -> Result<Vec<Storage>> {
         let nodes = self.nodes()?.into_iter().map(|id| self.of_node(id));
@@ -173,7 +183,7 @@ impl Storage {
             return Err(unusable(&*objects, "contains a backup of another node"));
         }
         let is_own = |name: &String| {
-            name == NODES
+            [NODES, GROUPS].contains(&name.as_str())
                 || name.starts_with(CONTENTS)
                 || Name::parse(name).is_some()
                 || data_dir::VOLUME_ENTRIES.contains(&name.as_str())
@@ -183,6 +193,14 @@ impl Storage {
         } else {
             Ok(unreadable)
         }
+    }
+}
+
+/// Returns where a Raft group keeps its backups at a location. So groups that share one never touch each other's files.
+pub fn of_group(location: &Location, group: u16) -> Location {
+    match group {
+        0 => location.clone(),
+        _ => location.join(GROUPS).join(&group.to_string()),
     }
 }
 

@@ -14,31 +14,38 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use nodedb_bridge::budget::descriptors::Opening;
 use nodedb_bridge::replica::Replica;
+use nodedb_cluster::link::SplitEntry;
 use nodedb_cluster::{
-    ClientAddresses, Cluster, ClusterConfig, Event, Host, Install, SnapshotFiles,
+    Admission, Applicant, ClientAddresses, Cluster, ClusterConfig, Departure, Event, Foreign,
+    GroupId, Host, Install, ListedGroup, Origin, SnapshotFiles,
 };
+use nodedb_control::session::groups::split::{adopt, is_adopted};
 use nodedb_control::worker::pool::{Pool, Purpose};
 use nodedb_data::backup::make::Source;
 use nodedb_data::wal::codec::records_of;
 use nodedb_protocol::shared::Listening;
+use nodedb_transaction::catalog::split::Outcome;
 use nodedb_transaction::execute::vacuum;
+use nodedb_transaction::node::Node;
 use nodedb_transaction::node::cluster::{self, Role};
-use nodedb_transaction::persist::follower;
+use nodedb_transaction::persist::{self, follower};
 use nodedb_transaction::shutdown::Stage;
-use nodedb_types::{Failure, Result};
-use tokio::sync::watch;
+use nodedb_types::{Failure, Result, SqlState};
+use tokio::sync::{oneshot, watch};
 
 use super::files::Files;
 use super::ports::Port;
-use super::{PeerSocket, advertised};
+use super::{PeerSocket, advertised, groups, split};
 use crate::data_dir::DataDir;
 use crate::data_dir::key::{DirectoryKey, Key, data_key};
 use crate::planes::{self, Planes, Setup};
 use crate::planted;
-use crate::sockets::{Sockets, cannot};
+use crate::sockets::{Addresses, Sockets, cannot};
 
 /// Pause between two looks at cores that are being promoted.
 const PROMOTION_POLL: Duration = Duration::from_millis(1);
+/// Pause between two attempts of a new group's leader to get the outcome of its split.
+const ADOPTION_PAUSE: Duration = Duration::from_millis(200);
 
 /// `None` asks the thread to stop.
 type Message = Option<Event>;
@@ -46,17 +53,26 @@ type Message = Option<Event>;
 /// What the Raft thread needs of the planes that are open.
 struct OpenPlanes {
     pool: Pool,
+    node: Arc<Node>,
     source: Source,
     /// False once the planes are closed. Their files are no longer held then.
     is_open: Arc<AtomicBool>,
 }
 
+#[derive(Clone)]
 struct Server {
     /// Bounded by its senders: each kind of event is sent once for a set of planes, or on an operator's request.
     messages: Sender<Message>,
     open: Arc<Mutex<Option<OpenPlanes>>>,
     data_dir: PathBuf,
     key: Option<Key>,
+}
+
+impl Server {
+    fn pool(&self) -> Option<Pool> {
+        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        open.as_ref().map(|open| open.pool.clone())
+    }
 }
 
 impl Host for Server {
@@ -114,11 +130,67 @@ impl Host for Server {
         let mut headers = records_of(records).map(|record| record.header);
         headers.any(|header| (1..=replica.durable_lsn(header.shard).0).contains(&header.lsn.0))
     }
+
+    fn other_groups(&self) -> Option<Vec<ListedGroup>> {
+        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        groups::others(&open.as_ref()?.node)
+    }
+
+    fn answer(
+        &self,
+        from: Option<Foreign>,
+        request: Vec<u8>,
+    ) -> oneshot::Receiver<Option<Vec<u8>>> {
+        groups::answer(self.pool(), from, request)
+    }
+
+    fn place(&self, group: GroupId, applicant: Applicant) -> BoxFuture<'static, Option<Admission>> {
+        Box::pin(groups::place(self.pool(), group, applicant))
+    }
+}
+
+/// Starts Raft. It also returns the split in which the node has founded its group, unless that is known to be done.
+fn start_raft(
+    setup: &Setup,
+    server: &Server,
+    addresses: Addresses,
+    peers: &PeerSocket,
+) -> Result<(Cluster, Option<Origin>)> {
+    let (config, dir) = (&setup.config, &setup.config.data_dir);
+    let origin = nodedb_cluster::split::complete(dir, server.key.as_ref())
+        .and_then(|()| Origin::read(dir))
+        .map_err(|e| cannot("cannot found the group of a split", &e))?;
+    let listener = peers.listener.try_clone();
+    let settings = ClusterConfig {
+        data_dir: dir.clone(),
+        key: server.key.clone(),
+        listener: listener.map_err(|e| cannot("cannot listen for other nodes", &e))?,
+        address: peers.address.clone(),
+        contact: config.cluster.join.clone(),
+        clients: ClientAddresses {
+            pg: advertised(config, addresses.pg)?,
+            http: advertised(config, addresses.http)?,
+            native: advertised(config, addresses.native)?,
+        },
+        log_bytes_max: config.cluster.raft_log,
+        time: setup.time.clone(),
+        faults: planted::of_raft(),
+        version_max: super::version_max()?,
+        // A split has made it a voter, and it must start with the same options as before.
+        is_replica: config.cluster.is_replica && origin.is_none(),
+    };
+    let cluster = Cluster::start(settings, Box::new(server.clone()))?;
+    // A node that was recovered by itself has left the group.
+    let group = cluster.handle().group().group;
+    let is_open = |own: &Origin| !own.is_confirmed && own.split.group == group;
+    let unconfirmed = origin.filter(is_open);
+    Ok((cluster, unconfirmed))
 }
 
 /// A running node of a cluster.
 pub(crate) struct Member {
     pub id: u64,
+    pub group: GroupId,
     pub address: String,
     messages: Sender<Message>,
     is_stopping: Arc<AtomicBool>,
@@ -138,23 +210,6 @@ impl Member {
         peers: PeerSocket,
     ) -> Result<Member> {
         let (config, addresses) = (&setup.config, sockets.addresses);
-        let settings = ClusterConfig {
-            data_dir: config.data_dir.clone(),
-            key: data_key(key.as_ref()).cloned(),
-            listener: peers.listener,
-            address: peers.address.clone(),
-            contact: config.cluster.join.clone(),
-            clients: ClientAddresses {
-                pg: advertised(config, addresses.pg)?,
-                http: advertised(config, addresses.http)?,
-                native: advertised(config, addresses.native)?,
-            },
-            log_bytes_max: config.cluster.raft_log,
-            time: setup.time.clone(),
-            faults: planted::of_raft(),
-            version_max: super::version_max()?,
-            is_replica: config.cluster.is_replica,
-        };
         let (sender, messages) = mpsc::channel();
         let server = Server {
             messages: sender.clone(),
@@ -162,10 +217,15 @@ impl Member {
             data_dir: config.data_dir.clone(),
             key: data_key(key.as_ref()).cloned(),
         };
+        let (password, address) = (planes::superuser_password(config)?, peers.address.clone());
+        let (cluster, unconfirmed) = start_raft(&setup, &server, addresses, &peers)?;
         let mut supervisor = Supervisor {
             open: server.open.clone(),
-            password: planes::superuser_password(config)?,
-            cluster: Cluster::start(settings, Box::new(server))?,
+            password,
+            cluster,
+            unconfirmed,
+            server,
+            peers,
             setup,
             sockets: Some(sockets),
             messages,
@@ -181,11 +241,8 @@ impl Member {
             supervisor.cluster.handle().id(),
             supervisor.is_stopping.clone(),
         );
-        tracing::info!(
-            node = id,
-            address = peers.address,
-            "the node belongs to a cluster"
-        );
+        let group = supervisor.cluster.handle().group().group;
+        tracing::info!(node = id, address, "the node belongs to a cluster");
         while !supervisor.cluster.has_data() {
             match supervisor.messages.recv() {
                 Ok(Some(Event::Install(snapshot))) => supervisor.install(snapshot)?,
@@ -204,7 +261,8 @@ impl Member {
         });
         Ok(Member {
             id,
-            address: peers.address,
+            group,
+            address,
             messages: sender,
             is_stopping,
             alive,
@@ -229,7 +287,8 @@ impl Member {
 /// Why planes are closed.
 enum Closing {
     TenureOver,
-    HandOver(u64),
+    HandOver(Option<u64>),
+    Split(Box<Departure>),
     Install(Install),
     Stop,
     Failed(Failure),
@@ -238,6 +297,10 @@ enum Closing {
 struct Supervisor {
     setup: Setup,
     cluster: Cluster,
+    /// The split in which this node has founded its group, until it is known to be done.
+    unconfirmed: Option<Origin>,
+    server: Server,
+    peers: PeerSocket,
     open: Arc<Mutex<Option<OpenPlanes>>>,
     /// `None` once the node stops.
     sockets: Option<Sockets>,
@@ -261,6 +324,7 @@ impl Supervisor {
                     Closing::Stop => return Ok(()),
                     Closing::Failed(failure) => return Err(failure),
                     Closing::Install(snapshot) => self.install(snapshot)?,
+                    Closing::Split(departure) => next = self.found(&departure)?,
                     Closing::TenureOver | Closing::HandOver(_) => {}
                 }
             }
@@ -270,6 +334,70 @@ impl Supervisor {
 
     fn pending(&self) -> Option<Closing> {
         self.messages.try_iter().find_map(closing)
+    }
+
+    /// Restarts Raft as a voter of the new group of a split. Returns whether the node must stop instead.
+    fn found(&mut self, departure: &Departure) -> Result<Option<Closing>> {
+        self.cluster.stop();
+        split::reached("stopped");
+        let begun = departure.begin(&self.setup.config.data_dir);
+        begun.map_err(|e| cannot("cannot found the group of a split", &e))?;
+        split::reached("founding");
+        // What the source has told this node last no longer concerns it.
+        if self.messages.try_iter().any(|message| message.is_none()) {
+            return Ok(Some(Closing::Stop));
+        }
+        let sockets = self.sockets.as_ref().expect("the node has not stopped");
+        (self.cluster, self.unconfirmed) =
+            start_raft(&self.setup, &self.server, sockets.addresses, &self.peers)?;
+        let group = self.cluster.handle().group().group;
+        tracing::info!(group, "this node has founded a new group");
+        Ok(None)
+    }
+
+    /// Logs the entry of a split whose databases are closed. Nothing else runs yet, so no transaction is in doubt there.
+    fn log_split(&self, planes: &Planes) -> Result<()> {
+        if self.cluster.handle().leaving().is_empty() {
+            return Ok(());
+        }
+        let stored = planes.run(async |worker| persist::split::read(&worker).await)?;
+        if let Some(cut) = stored.filter(|own| own.stage == split::Stage::Cut)
+            && let Some(group) = cut.group
+        {
+            self.cluster.log_split(SplitEntry { id: cut.id, group });
+            split::reached("logged");
+        }
+        Ok(())
+    }
+
+    /// Waits until the source of a split has given this new group its databases (G2). Returns false if the tenure or the
+    /// node ends before, and fails if the split was cancelled.
+    fn adopt(&self, planes: &Planes) -> Result<bool> {
+        while let Some(origin) = (self.unconfirmed.as_ref()).filter(|_| !is_adopted(&planes.node)) {
+            if planes.is_tenure_over() || self.is_stopping.load(Ordering::Relaxed) {
+                return Ok(false);
+            }
+            split::reached("ready");
+            let (source, id) = (split::route_to_source(origin), origin.split.id);
+            match planes.run(move |worker| adopt(worker, source, id)) {
+                Ok(Outcome::Done) => break,
+                Ok(Outcome::Cancelled) => return Err(split::cancelled(origin)),
+                Err(failure) if failure.code() != SqlState::DiskFull => return Err(failure),
+                // reason: the source is electing a leader, or is cut off.
+                _ => std::thread::sleep(ADOPTION_PAUSE),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Notes that this node's group has opened its databases, and starts the archive. It begins with a full backup.
+    fn confirm(&mut self, planes: &Planes) -> Result<()> {
+        let Some(origin) = self.unconfirmed.take() else {
+            return Ok(());
+        };
+        // After a failure, the next start finds the same in the catalog.
+        let _ = origin.confirm(&self.setup.config.data_dir);
+        (planes.backups).start_archive(Some(self.cluster.handle().id()))
     }
 
     fn install(&self, snapshot: Install) -> Result<()> {
@@ -312,6 +440,8 @@ impl Supervisor {
         // The planes were just made.
         let _ = node.sessions.cluster.set(Arc::new(known));
         let _ = node.shared().peers.set(Box::new(port));
+        let (raft, messages) = (self.cluster.handle().clone(), self.server.messages.clone());
+        let _ = (node.groups.splits.splitter).set(Box::new(split::Port { raft, messages }));
         // A follower cannot know yet whether the superuser has a password, so it asks every client for one.
         let is_on_network = !config.listen.is_loopback();
         node.is_on_network.store(is_on_network, Ordering::Relaxed);
@@ -323,20 +453,25 @@ impl Supervisor {
         }
         *self.open.lock().unwrap_or_else(PoisonError::into_inner) = Some(OpenPlanes {
             pool: planes.pool.clone(),
+            node: node.clone(),
             source: planes.source.clone(),
             is_open: Arc::new(AtomicBool::new(true)),
         });
-        planes.run(async |worker| {
+        let (unconfirmed, messages) = (self.unconfirmed.clone(), self.server.messages.clone());
+        planes.run(async move |worker| {
             let runtime = worker.runtime.clone();
+            if let Some(origin) = unconfirmed {
+                runtime.spawn(Box::pin(split::watch(worker.clone(), origin, messages)));
+            }
             runtime.spawn(vacuum::follow_requests(worker.clone()));
             runtime.spawn(follower::follow(worker));
             Ok(())
         })?;
         let sockets = self.sockets.as_ref().expect("the node has not stopped");
         sockets.serve(&planes.pool, node)?;
-        planes
-            .backups
-            .start_archive(Some(self.cluster.handle().id()))?;
+        if self.unconfirmed.is_none() {
+            (planes.backups).start_archive(Some(self.cluster.handle().id()))?;
+        }
         Ok(planes)
     }
 
@@ -356,6 +491,11 @@ impl Supervisor {
                     // Without an answer the operator's command asks again.
                     if is_leading {
                         let _ = done.send(planes.set_superuser_password(password));
+                    }
+                }
+                Some(Event::Adopted) => {
+                    if let Err(failure) = self.confirm(planes) {
+                        return Closing::Failed(failure);
                     }
                 }
                 other => return closing(other).expect("the others close the planes"),
@@ -380,14 +520,21 @@ impl Supervisor {
             std::thread::sleep(PROMOTION_POLL);
         }
         let config = &self.setup.config;
+        self.log_split(planes)?;
         planes.activate(config)?;
+        if !self.adopt(planes)? {
+            return Ok(());
+        }
         // An election may come long after the start, and must not undo a change of the password.
         let has_none = planes.node.catalogs.shared().owner().password.is_none();
-        if let Some(password) = self.password.clone().filter(|_| has_none) {
+        // The other groups get the password from the directory.
+        let has_roles = planes.node.group() == 0 && planes.node.has_directory();
+        if let Some(password) = self.password.clone().filter(|_| has_none && has_roles) {
             planes.set_superuser_password(password)?;
         }
         self.password = None;
         match planes::check_listen(config, &planes.node) {
+            Err(_) if !has_roles => {}
             Err(failure) if known.raft.nodes().len() == 1 => return Err(failure),
             // That is no reason to stop a cluster.
             Err(_) => tracing::warn!(
@@ -417,13 +564,13 @@ impl Supervisor {
             // Commits under way finish while this node still leads.
             Closing::HandOver(to) => {
                 planes.stop_sessions();
-                self.cluster.hand_over(Some(*to));
+                self.cluster.hand_over(*to);
             }
             Closing::Stop => {
                 planes.stop_sessions();
                 self.cluster.hand_over(None);
             }
-            Closing::TenureOver | Closing::Install(_) | Closing::Failed(_) => {}
+            Closing::TenureOver | Closing::Install(_) | Closing::Split(_) | Closing::Failed(_) => {}
         }
         self.cluster.detach();
         planes.node.shutdown.advance(Stage::Over);
@@ -434,9 +581,11 @@ impl Supervisor {
 fn closing(message: Message) -> Option<Closing> {
     Some(match message {
         None => Closing::Stop,
-        Some(Event::Elected | Event::SetPassword(..)) => return None,
+        Some(Event::Elected | Event::SetPassword(..) | Event::Adopted) => return None,
         Some(Event::TenureOver) => Closing::TenureOver,
-        Some(Event::HandOver(to)) => Closing::HandOver(to),
+        Some(Event::HandOver(to)) => Closing::HandOver(Some(to)),
+        Some(Event::Cut) => Closing::HandOver(None),
+        Some(Event::Split(departure)) => Closing::Split(departure),
         Some(Event::Install(snapshot)) => Closing::Install(snapshot),
         Some(Event::Failed(failure)) => Closing::Failed(failure),
     })

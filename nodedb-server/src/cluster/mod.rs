@@ -2,14 +2,18 @@
 
 mod ffi;
 mod files;
+mod groups;
 mod member;
 mod ports;
+mod recovery;
+pub mod split;
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use nodedb_cluster::admin;
+use nodedb_cluster::Origin;
+use nodedb_cluster::admin::{self, Founding};
 use nodedb_cluster::version::{NEWEST, NodeRecord, OLDEST};
 use nodedb_data::core::run::IoChoice;
 use nodedb_data::inventory;
@@ -23,11 +27,13 @@ use crate::{data_dir, sockets};
 
 pub use nodedb_bridge::replica::NodeInfo;
 pub use nodedb_cluster::admin::{
-    is_member, node_id, remove, rotate_keys, set_password, status, token, transfer,
+    group, is_member, node_id, remove, rotate_keys, set_password, status, token, transfer,
 };
 
 pub use ffi::terminate;
+pub use groups::{add_group, command, has_directory, remove_group};
 pub(crate) use member::Member;
+pub use recovery::{check_single_group, rebuild, replace_group};
 
 /// Returns the highest cluster version that this process supports. `NODEDB_TEST_CLUSTER_VERSION` lowers it, also in a
 /// release build, so that one binary can test a rolling upgrade.
@@ -87,7 +93,7 @@ pub(crate) fn lock(
     secret: Option<&Secret>,
 ) -> Result<(File, Option<DirectoryKey>)> {
     let dir = &config.data_dir;
-    if is_member(dir) {
+    if is_member(dir) || admin::is_founding(dir) && data_dir::shards(dir)?.is_some() {
         let key = DirectoryKey::unlock(dir, secret)?;
         return Ok((data_dir::lock(dir)?, key));
     }
@@ -108,8 +114,12 @@ pub(crate) struct PeerSocket {
     address: String,
 }
 
-/// Binds the port on which the other nodes connect. Joins the cluster if this node is not a member yet.
-pub(crate) fn bind_and_join(config: &Config, key: Option<&Key>) -> Result<PeerSocket> {
+/// Binds the port on which the other nodes connect. Joins the cluster if this node is not a member yet. The first
+/// node of a group gets a [`Founding`] instead, and must create its data itself.
+pub(crate) fn bind_and_join(
+    config: &Config,
+    key: Option<&Key>,
+) -> Result<(PeerSocket, Option<Founding>)> {
     let (settings, dir) = (&config.cluster, &config.data_dir);
     let bind = |port| sockets::bind(config, port, "--cluster-port");
     // If all nodes picked new ports at once, none would find another.
@@ -124,8 +134,20 @@ pub(crate) fn bind_and_join(config: &Config, key: Option<&Key>) -> Result<PeerSo
         _ => advertised(config, bound)?,
     };
     let token = settings.join_token.as_deref().unwrap_or_default();
+    let mut founding = None;
     match &settings.join {
-        Some(_) if is_member(dir) => admin::check_token(dir, key, token)?,
+        Some(_) if is_member(dir) => {
+            admin::check_token(dir, key, token)?;
+            let (group, given) = (group(dir, key)?, settings.group);
+            // A split moves a node to another group, and leaves its options as they are.
+            if given != 0 && given != group && matches!(Origin::read(dir), Ok(None)) {
+                tracing::warn!(
+                    group,
+                    given,
+                    "--group is ignored, because this node belongs to another group"
+                );
+            }
+        }
         Some(other) => {
             tracing::info!(through = other, "joining a cluster");
             let own = NodeRecord {
@@ -134,11 +156,11 @@ pub(crate) fn bind_and_join(config: &Config, key: Option<&Key>) -> Result<PeerSo
                 is_replica: settings.is_replica,
                 ..NodeRecord::default()
             };
-            admin::join(dir, key, other, token, &own)?;
+            founding = admin::join(dir, key, (other, token), settings.group, &own)?;
         }
         None => {}
     }
-    Ok(PeerSocket { listener, address })
+    Ok((PeerSocket { listener, address }, founding))
 }
 
 /// The address at which other machines reach a socket.

@@ -390,7 +390,8 @@ fn metrics_page(node: &Node) -> Page {
              The metrics of subscriptions have the labels `database` and `subscription`. \
              A node of a [cluster](../guides/cluster.md#watching) also has the gauges `ndb_node_id`, `ndb_leader` and \
              `ndb_raft_term`, and with the labels `node` and `role` the gauges `ndb_node_healthy`, \
-             `ndb_node_lag_entries` and `ndb_node_lag_seconds`.",
+             `ndb_node_lag_entries` and `ndb_node_lag_seconds`. With [several groups](groups.md) it has `ndb_raft_group`, \
+             and a leader has `ndb_group_healthy` with the label `group`.",
         )
         .table(["metric", "type", "labels", "description"], helps.map(row))
 }

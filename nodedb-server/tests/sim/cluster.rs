@@ -91,7 +91,7 @@ impl Raft for Closed {
         unreachable!("the script compares the digests itself")
     }
 
-    fn rotate_keys(&self) -> BoxFuture<'_, Result<(u32, Vec<u64>)>> {
+    fn rotate_keys(&self) -> BoxFuture<'_, Result<(u32, Vec<String>)>> {
         unreachable!("the script has no keys")
     }
 }

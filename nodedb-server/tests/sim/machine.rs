@@ -38,6 +38,7 @@ use nodedb_event::{LogClient, Plane};
 use nodedb_protocol::pgwire::value;
 use nodedb_server::{Config, jobs};
 use nodedb_transaction::background::JobTask;
+use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::{Node, NodeConfig, Worker, upcall};
 use nodedb_transaction::persist::boot;
 use nodedb_types::role::Role;
@@ -203,7 +204,12 @@ impl Machine {
             sent.map_err(|_| Failure::internal("too many runs of jobs"))
         });
         Server {
-            scheduler: jobs::scheduler(&Config::default(), self.time.clone(), spawn),
+            scheduler: jobs::scheduler(
+                &Config::default(),
+                self.is_replica,
+                self.time.clone(),
+                spawn,
+            ),
             submitted,
             cores: cores_of,
             pump: ends.pump,
@@ -517,6 +523,25 @@ pub struct Client {
 }
 
 impl Client {
+    /// Connects to a database as a remote client does.
+    pub fn in_database(worker: &Rc<Worker>, name: &str) -> Result<Client, Failure> {
+        let origin = Origin {
+            client: Some(([127, 0, 0, 1], 1).into()),
+            ..Origin::default()
+        };
+        Ok(Client {
+            session: Session::new(
+                &worker.in_database(name)?,
+                origin,
+                &Role::owner(),
+                [],
+                Vec::new(),
+            )?,
+            lines_at_a_time: 1,
+            trace: Rc::default(),
+        })
+    }
+
     /// One statement, or several with `;` at the ends of their lines: until one fails.
     pub async fn sql(&mut self, sql: &str) -> Result<Rows, Failure> {
         let mut answer = Ok(Rows::new());

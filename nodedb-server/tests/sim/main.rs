@@ -12,6 +12,7 @@
 //! | `rounds` | the requests that writes send to the cores, and their constraints in a race |
 //! | `crowd` | eight sessions at once, cut at random |
 //! | `cluster` | that crowd on three nodes over a scripted log |
+//! | `split` | read replicas that become a new group, over two scripted logs |
 //! | `streams` | change streams made and dropped, cut at every operation of the disk |
 //! | `disk` | the same script on a disk that fails or is full |
 //! | `churn` | rows that come and go until their ids return, with an index of each kind |
@@ -37,6 +38,7 @@ mod models;
 mod queues;
 mod rounds;
 mod script;
+mod split;
 mod streams;
 mod tasks;
 mod transactions;

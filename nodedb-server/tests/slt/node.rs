@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use nodedb_server::cluster::add_group;
 use nodedb_server::node::init_cluster;
 use nodedb_server::{Config, Node};
 
@@ -31,6 +32,11 @@ pub fn is_follower() -> bool {
     std::env::var_os("NODEDB_TEST_FOLLOWER").is_some()
 }
 
+/// Whether the tests run through a node of another Raft group, as `NODEDB_TEST_OTHER_GROUP` asks.
+fn is_other_group() -> bool {
+    std::env::var_os("NODEDB_TEST_OTHER_GROUP").is_some()
+}
+
 impl Served {
     pub fn start(cores: u16) -> Served {
         static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -39,10 +45,13 @@ impl Served {
         // Left behind by a process of the same number, if at all.
         let _ = std::fs::remove_dir_all(&folder);
         let first = folder.join("first");
-        let token = is_follower().then(|| init_cluster(&first, None, Some(4)).expect("a cluster"));
+        let token = (is_follower() || is_other_group())
+            .then(|| init_cluster(&first, None, Some(4)).expect("a cluster"));
         let mut nodes = vec![open(&first, cores, &[])];
         if let (Some(token), Some((_, leader))) = (&token, nodes[0].membership()) {
-            let join = [("join", leader), ("join_token", token)];
+            let group = is_other_group().then(|| add_group(&first, None).expect("a group"));
+            let group = group.unwrap_or(0).to_string();
+            let join = [("join", leader), ("join_token", token), ("group", &group)];
             nodes.push(open(&folder.join("second"), 3, &join));
         }
         let addresses = nodes[nodes.len() - 1].addresses();

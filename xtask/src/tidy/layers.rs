@@ -32,7 +32,8 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-cluster",
         "lag version link watch types catch_up stall tenures identity keyring raft_log ancestry wire pool staging \
-         tunnels raft check driver transport rotation monitor serve node admin",
+         departure tunnels keepalive raft check driver transport key_delivery rotation groups \
+         monitor serve node split admin",
     ),
     ("nodedb-control", "session worker"),
     (

@@ -12,6 +12,7 @@ import { RecordsCard } from "../../ui/RecordsCard";
 import { Empty, ErrorNote, Note } from "../../ui/states";
 import { BackupsTab } from "./BackupsTab";
 import { ForksTab } from "./ForksTab";
+import { Groups } from "./Groups";
 import { Load } from "./Load";
 import { PeersTab } from "./PeersTab";
 import { Space, Tablespaces } from "./Space";
@@ -157,6 +158,7 @@ function Overview() {
             },
           ]}
         />
+        <Groups />
       </div>
     </div>
   );

@@ -16,6 +16,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::runtime;
+use nodedb_transaction::catalog::directory::State;
 use nodedb_transaction::catalog::file_set::{Entry, keep_name};
 use nodedb_transaction::catalog::system::{COUNTERS, FILE_SETS};
 use nodedb_transaction::node::ledger::{Progress, Retry};
@@ -78,7 +79,9 @@ async fn sweep(
     let Some(entries) = read(worker, progress, is_hurried).await? else {
         return Ok(());
     };
-    let own = entries.iter().filter(|entry| ledger.owns(entry));
+    let own = entries
+        .iter()
+        .filter(|entry| ledger.owns(entry) && !is_closed(&worker.node, entry));
     let released = Vec::from_iter(own.filter(|entry| entry.released.is_some()));
     let bytes = released.iter().map(|entry| entry.bytes()).sum();
     ledger.released_bytes.store(bytes, Relaxed);
@@ -106,6 +109,12 @@ async fn sweep(
         }
     }
     outcome
+}
+
+/// Whether a folder belongs to a database that another group may have taken over, together with its files (G2).
+fn is_closed(node: &Node, entry: &Entry) -> bool {
+    let placement = node.catalogs.shared().directory().placement(entry.database);
+    node.check_directory().is_err() || matches!(placement.state, State::Closed | State::Orphaned)
 }
 
 /// Returns all entries, after a search for unnamed folders if one is due. Returns `None` if there is nothing to do.
@@ -177,7 +186,9 @@ async fn mark(worker: &Rc<Worker>) -> Result<Vec<Entry>> {
     }
     iceberg::expire(worker).await?;
     // The order matters: a transaction publishes its names before its holds end.
-    let is_free = |own: &&Entry| own.released.is_none() && !node.ledger.is_held(&own.location);
+    let is_free = |own: &&Entry| {
+        own.released.is_none() && !node.ledger.is_held(&own.location) && !is_closed(node, own)
+    };
     let free = Vec::from_iter(entries.iter().filter(is_free));
     let named = named_locations(worker).await?;
     let unnamed = free.iter().filter(|own| !named.contains(&own.location));

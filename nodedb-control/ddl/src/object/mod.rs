@@ -146,8 +146,7 @@ pub(super) async fn replace(ddl: &DdlContext, object: Object) -> Result<()> {
 
 /// Deletes a locked object that has no dependents. An object that is gone already is skipped.
 pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Result<()> {
-    let rules = kind.rules();
-    if let OnDrop::Tombstone(tombstone) = rules.on_drop
+    if let OnDrop::Tombstone(tombstone) = kind.rules().on_drop
         && let Some(tombstone) = tombstone(&ddl.catalog(), name)
     {
         return replace(ddl, tombstone).await;
@@ -155,13 +154,20 @@ pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) ->
     let Some(object) = ddl.catalog().object(kind, name).cloned() else {
         return Ok(());
     };
-    let id = object.header().id;
     if let Object::Subscription(own) = &object {
         Box::pin(subscription::check_deletion(ddl, own)).await?;
     }
     if kind == Kind::Peer {
         peer::require_superuser(ddl)?;
     }
+    delete_unchecked(ddl, object).await
+}
+
+/// Deletes the rows of an object, whatever it has on other servers.
+pub(super) async fn delete_unchecked(ddl: &DdlContext, object: Object) -> Result<()> {
+    let header = object.header();
+    let (id, kind, name) = (header.id, header.kind, header.name);
+    let rules = kind.rules();
     if let OnDrop::DeleteWithState(state) = rules.on_drop {
         ddl.delete_parts(state, id).await?;
     }

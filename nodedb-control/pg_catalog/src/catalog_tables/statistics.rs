@@ -38,7 +38,13 @@ pub(super) static TABLES: &[Table] = &[
 
 /// Whether the view `name` of `pg_catalog` shows counters that the cores keep.
 pub fn has_core_counters(name: &str) -> bool {
-    ["pg_stat_bgwriter", "pg_stat_database", "pg_stat_wal"].contains(&name)
+    [
+        "ndb_groups",
+        "pg_stat_bgwriter",
+        "pg_stat_database",
+        "pg_stat_wal",
+    ]
+    .contains(&name)
 }
 
 fn relation(oid: i64, name: &nodedb_types::RelationName) -> Row {

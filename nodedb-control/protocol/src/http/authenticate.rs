@@ -71,6 +71,9 @@ pub(super) async fn authenticate(
     {
         return failed(&crate::relay::no_leader());
     }
+    if let Err(failure) = server.node.check_directory() {
+        return failed(&failure);
+    }
     if let Err(failure) = login::check_encrypted(origin) {
         // Without a challenge and without the console: nobody should send a password now.
         return problem(StatusCode::FORBIDDEN, &failure);
@@ -270,12 +273,12 @@ fn database_of(node: &Node, headers: &HeaderMap) -> Result<Option<DatabaseId>, F
     Ok(named.filter(|id| *id != DatabaseId::DEFAULT))
 }
 
-/// Fails with 42501 unless the role may connect to the request's database. It is for requests that open no session.
+/// Fails with 42501 unless the role may connect to the request's database, and with 57P03 unless this group serves it (G2).
+/// It is for requests that open no session.
 pub(super) fn check_connect(node: &Node, login: &Admitted) -> Result<(), Failure> {
-    let catalog = node
-        .catalogs
-        .get(login.origin.database.unwrap_or(DatabaseId::DEFAULT));
-    catalog.map_or(Ok(()), |catalog| {
+    let database = login.origin.database.unwrap_or(DatabaseId::DEFAULT);
+    node.check_served(database)?;
+    node.catalogs.get(database).map_or(Ok(()), |catalog| {
         may_connect(&catalog.load(), &login.principal.role)
     })
 }

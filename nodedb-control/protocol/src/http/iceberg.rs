@@ -20,6 +20,7 @@ use nodedb_control::worker::pool::Purpose;
 use nodedb_ddl::lake::iceberg::option::readable;
 use nodedb_ddl::lake::iceberg::state::{self, Metadata};
 use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::node::groups::Location;
 use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::shutdown::stopping;
 use nodedb_types::role::Role;
@@ -44,6 +45,7 @@ fn visible(node: &Node, role: &Role) -> Vec<Arc<Snapshot>> {
     let mut all = node.catalogs.snapshots();
     all.retain(|catalog| {
         catalog.tablespace().is_some()
+            && node.locate(catalog.database_id()) == Location::Here
             && catalog.database().allows_connections
             && may_connect(catalog, role).is_ok()
             && !readable(catalog, &catalog.authority(role.id)).is_empty()
@@ -53,6 +55,12 @@ fn visible(node: &Node, role: &Role) -> Vec<Arc<Snapshot>> {
 
 /// Finds a namespace. Trino sends every name in lower case, so that matches too, unless it is ambiguous.
 fn find(node: &Node, role: &Role, name: &str) -> Result<Arc<Snapshot>> {
+    // A database that is closed for a split has not gone.
+    if let Ok(known) = node.catalogs.shared().database_named(name)
+        && node.locate(known.id) == Location::Unavailable
+    {
+        node.check_served(known.id)?;
+    }
     let mut all = visible(node, role);
     if let Some(exact) = all.iter().find(|own| *own.database().name == *name) {
         return Ok(exact.clone());

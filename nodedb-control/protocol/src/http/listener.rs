@@ -4,15 +4,18 @@
 //! A connection counts as an opening until one of its requests has logged in ([`admission`]). Its time on the thread counts
 //! for the login of its latest request, or else for that request's address ([`round_robin`]).
 //!
-//! A follower relays a connection as a whole, unless its first request asks about this node.
+//! A follower relays a connection as a whole, unless its first request asks about this node. The leader passes single
+//! requests on to other Raft groups ([`super::groups`]), and so does a follower that has no leader.
 
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
+use futures::future::Either;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -24,12 +27,13 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::forwarded;
+use super::groups::Proxy;
 use super::rest::escape::Escaping;
+use super::{Origins, forwarded};
 use crate::admission;
 use crate::listener::round_robin;
 use crate::login;
-use crate::relay::{self, Upstream};
+use crate::relay::{self, Destination, Upstream};
 use crate::shared::Listening;
 use crate::stream::Stream;
 use nodedb_bridge::budget::descriptors::Eviction;
@@ -57,7 +61,8 @@ const RELAYED_MAX: usize = 1024;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     All,
-    /// This node is not the leader, so the connection may make only one request. Its path must be one of [`NODE_PATHS`].
+    /// This node is not the leader, so the connection may make only one request. Its path must be one of [`NODE_PATHS`],
+    /// unless another Raft group answers it.
     Node,
     /// A connection that a follower relays to this node. It may request any path except [`NODE_PATHS`]. The field is the
     /// address at which the client reached the follower.
@@ -71,6 +76,24 @@ impl Scope {
         match self {
             Scope::Relayed(follower) => follower,
             Scope::All | Scope::Node => own,
+        }
+    }
+}
+
+/// What all connections are served with.
+#[derive(Clone)]
+pub(super) struct Site {
+    service: TowerToHyperService<Router>,
+    has_rest: bool,
+    origins: Origins,
+}
+
+impl Site {
+    pub(super) fn new(router: Router, has_rest: bool, origins: Origins) -> Site {
+        Site {
+            service: TowerToHyperService::new(router),
+            has_rest,
+            origins,
         }
     }
 }
@@ -132,23 +155,27 @@ async fn open(node: &Node, mut stream: Stream) -> Option<Opened> {
             return Some(Opened::Here(stream, Scope::Node));
         }
     }
-    Some(
-        match relay::route(node, &mut stream, Protocol::Http).await {
-            Ok(None) => Opened::Here(stream, Scope::All),
-            Ok(Some(upstream)) => Opened::Relayed(stream, Box::new(upstream)),
-            Err(_) => Opened::Here(stream, Scope::Node),
-        },
-    )
+    // A long outage of this group must not delay each request for the others.
+    let lacks_leader = &node.shared().lacks_leader;
+    if lacks_leader.load(Ordering::Relaxed)
+        && node.has_groups()
+        && node.cluster().is_some_and(|cluster| !cluster.is_leading())
+        && (node.shared().peers.get()).is_some_and(|peers| peers.leader().is_none())
+    {
+        return Some(Opened::Here(stream, Scope::Node));
+    }
+    let own_leader = Destination::Group(node.group());
+    let routed = relay::route(node, &mut stream, Protocol::Http, own_leader).await;
+    lacks_leader.store(routed.is_err(), Ordering::Relaxed);
+    Some(match routed {
+        Ok(None) => Opened::Here(stream, Scope::All),
+        Ok(Some(upstream)) => Opened::Relayed(stream, Box::new(upstream)),
+        Err(_) => Opened::Here(stream, Scope::Node),
+    })
 }
 
 /// Serves HTTP connections until `stopped` completes. It then waits until all running requests are answered.
-pub(super) async fn serve(
-    mut listener: Listener,
-    router: Router,
-    has_rest: bool,
-    stopped: impl Future<Output = ()>,
-) {
-    let service = TowerToHyperService::new(router);
+pub(super) async fn serve(mut listener: Listener, site: Site, stopped: impl Future<Output = ()>) {
     let mut connections = JoinSet::new();
     let (stop, stopping) = watch::channel(());
     let mut stopped = pin!(stopped);
@@ -158,10 +185,10 @@ pub(super) async fn serve(
             accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
         };
-        let (node, service, stopping) = (listener.node.clone(), service.clone(), stopping.clone());
+        let (node, site, stopping) = (listener.node.clone(), site.clone(), stopping.clone());
         connections.spawn(async move {
             let admission = stream.admission.clone();
-            let served = pin!(connection(&node, stream, service, has_rest, stopping));
+            let served = pin!(connection(&node, stream, site, stopping));
             admission.serve(eviction, served).await;
         });
     }
@@ -171,10 +198,9 @@ pub(super) async fn serve(
 
 /// Serves one connection. The sender of `stopping` is dropped when the node stops.
 async fn connection(
-    node: &Node,
+    node: &Arc<Node>,
     stream: Stream,
-    service: TowerToHyperService<Router>,
-    has_rest: bool,
+    site: Site,
     mut stopping: watch::Receiver<()>,
 ) {
     // reason: a client that says nothing holds a connection.
@@ -196,6 +222,8 @@ async fn connection(
     // The certificate of a proxy does not identify its clients, whichever headers it adds.
     let is_proxy = origin.client.is_some_and(|peer| proxies.trusts(peer.ip()));
     let certified = Certified(stream.certified().filter(|_| !is_proxy).map(Arc::from));
+    let proxy = Proxy::new(node, &stream, &site.origins, &site.service);
+    let (service, has_rest) = (site.service, site.has_rest);
     let answer = service_fn(move |mut request: Request<Incoming>| {
         let origin = forwarded::origin(&proxies, origin, request.headers()).unwrap_or(origin);
         admission.schedule_as(Some(admission::claimant_of_origin(origin)));
@@ -204,10 +232,17 @@ async fn connection(
         request.extensions_mut().insert(proxies.clone());
         request.extensions_mut().insert(admission.clone());
         request.extensions_mut().insert(scope);
-        let response = service.call(request);
+        let target = proxy.as_ref().and_then(|proxy| proxy.target_of(&request));
+        let response = match proxy.as_ref().zip(target) {
+            Some((proxy, target)) => Either::Right(proxy.clone().answer(target, request)),
+            None => Either::Left(service.call(request)),
+        };
         async move {
             round_robin::yield_after_slice().await;
-            response.await
+            match response {
+                Either::Left(local) => local.await.map_err(|never| match never {}),
+                Either::Right(proxied) => proxied.await,
+            }
         }
     });
     let mut builder = http1::Builder::new();

@@ -44,6 +44,7 @@ pub async fn text(worker: &Worker) -> Result<String> {
     samples::write(&mut out, node);
     if let Some(cluster) = node.cluster() {
         nodes(&mut out, cluster);
+        groups(&mut out, node);
     }
     Ok(out)
 }
@@ -226,6 +227,26 @@ fn nodes(out: &mut String, cluster: &Cluster) {
             line(
                 out,
                 &format!("{name}{{node=\"{id}\",role=\"{role}\"}} {value}"),
+            );
+        }
+    }
+}
+
+/// What `ndb_groups` shows on this node. A cluster of one group has none of these.
+fn groups(out: &mut String, node: &nodedb_transaction::node::Node) {
+    if !node.has_groups() {
+        return;
+    }
+    head(out, "ndb_raft_group", "gauge", "The group of this node.");
+    line(out, &format!("ndb_raft_group {}", node.group()));
+    if !node.is_following() {
+        let help = "1 when a group answers and has no problem, as this leader sees it.";
+        head(out, "ndb_group_healthy", "gauge", help);
+        for own in node.group_health() {
+            let (group, value) = (own.group, u8::from(own.problem.is_none()));
+            line(
+                out,
+                &format!("ndb_group_healthy{{group=\"{group}\"}} {value}"),
             );
         }
     }

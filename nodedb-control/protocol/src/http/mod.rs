@@ -8,6 +8,8 @@
 //!
 //! The `Host` and `Origin` headers must name this server. That prevents DNS rebinding and cross-site requests. Other
 //! sites can be allowed ([`origins`]), but never get the credentials that a browser sends by itself ([`ambient`]).
+//!
+//! A request for a database of another Raft group passes none of this here ([`groups`]).
 
 mod ambient;
 mod answer;
@@ -18,6 +20,7 @@ mod console;
 mod decoded;
 mod events;
 mod forwarded;
+mod groups;
 mod gzip;
 mod header_list;
 mod iceberg;
@@ -158,15 +161,16 @@ pub fn serve(
                 rest::as_postgrest,
             ))
             .layer(axum::middleware::from_fn_with_state(
-                origins,
+                origins.clone(),
                 origins::share,
             ))
             .layer(axum::middleware::map_response(protect))
             .with_state(server);
         let listener = Listener::new(listener, node.clone());
+        let site = listener::Site::new(router, has_rest, origins);
         let stopped = async move { node.shutdown.reached(Stage::Stopping).await };
         tokio::select! {
-            () = listener::serve(listener, router, has_rest, stopped) => {}
+            () = listener::serve(listener, site, stopped) => {}
             () = uploads.expire() => {}
         }
         Ok(())
@@ -217,6 +221,9 @@ async fn check_host(
     let path = request.uri().path();
     let refusal = match (scope, NODE_PATHS.contains(&path)) {
         _ if server.node.shutdown.has_begun() => Some(failed(&stopping())),
+        _ if let Some(groups::Unroutable(failure)) = request.extensions().get() => {
+            Some(failed(failure))
+        }
         (Scope::Node, false) => Some(failed(&crate::relay::no_leader())),
         // The follower answers it on a new connection.
         (Scope::Relayed(_), true) => {
@@ -306,7 +313,12 @@ async fn healthz(State(server): State<Server>) -> Response {
 /// 200 when writes are accepted, otherwise 503 with the reason. A node of a cluster also names its role.
 async fn readyz(State(server): State<Server>) -> Response {
     let readiness = match (server.node.cluster(), server.node.counters.refuses_writes()) {
-        (Some(cluster), None) => readiness(cluster),
+        (Some(cluster), None) => readiness(cluster).and_then(|text| {
+            let checked = server.node.check_directory();
+            checked
+                .map(|()| text)
+                .map_err(|why| why.message().to_owned())
+        }),
         (None, None) => Ok("ready".to_owned()),
         (_, Some(why)) => Err(why.to_owned()),
     };

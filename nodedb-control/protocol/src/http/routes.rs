@@ -1,4 +1,6 @@
 //! The table of routes. `openapi.json` describes the same ones, and a test compares the two.
+//!
+//! The Raft group of the header `Database` answers a route, unless [`super::groups::rule`] has another rule for it.
 
 use axum::Router;
 use axum::extract::{FromRequestParts, Path, Request};
@@ -100,6 +102,12 @@ fn all() -> Vec<Route> {
         route(GET, "/v1/metrics", super::metrics),
         route(GET, DOCUMENT_PATH, document),
     ]
+}
+
+/// The paths of all routes, as the router has them.
+#[cfg(test)]
+pub(super) fn paths() -> impl Iterator<Item = &'static str> {
+    all().into_iter().map(|route| route.path)
 }
 
 /// The routes that a restricted login can use (S4).

@@ -32,7 +32,8 @@ use crate::login::{self, Admitted, Lifetime};
 
 pub(super) const PATH: &str = "/v1/session";
 pub(super) const HEADER: &str = "x-csrf-token";
-/// The port follows, so that two servers on one host do not replace each other's cookie.
+/// The port follows, so that two servers on one host do not replace each other's cookie. Then comes the Raft group, unless
+/// it is group 0, because each group has its own sessions.
 pub(super) const COOKIE: &str = "ndb_session_";
 
 /// How long a session lasts at most, and without a request.
@@ -198,6 +199,9 @@ fn described(node: &Node, login: &Admitted, how: How) -> Json {
         "database": database.map(|catalog| catalog.load().database().name.to_string()),
         "version": env!("CARGO_PKG_VERSION"),
     });
+    if node.has_groups() {
+        json["raft_group"] = node.group().into();
+    }
     if login.principal.is_restricted() {
         json["restricted"] = true.into();
         json["subject"] = json!(login.principal.subject().map(|own| &*own.name));
@@ -265,8 +269,12 @@ fn cookie(
     };
     // The pages of each origin have their own cookie, so they do not end each other's sessions.
     let of_page = other.map_or_else(String::new, suffix_of_page);
+    let of_group = match server.node.group() {
+        0 => String::new(),
+        group => format!("_g{group}"),
+    };
     let line = format!(
-        "{COOKIE}{port}{of_page}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite={attributes}"
+        "{COOKIE}{port}{of_group}{of_page}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite={attributes}"
     );
     [(header::SET_COOKIE, line)]
 }

@@ -26,6 +26,7 @@ use tokio::sync::mpsc;
 
 use super::answer::answer;
 use super::body::Body;
+use super::groups::rule::random_id;
 use super::received::Received;
 use super::request::Query;
 use super::{Server, failed, hex};
@@ -100,8 +101,11 @@ impl Transactions {
         self.by_token.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn enter(self: &Arc<Self>, principal: &Principal) -> Result<(Entered, mpsc::Receiver<Job>)> {
-        let token: Token = nodedb_transaction::random::random()?;
+    fn enter(
+        self: &Arc<Self>,
+        token: Token,
+        principal: &Principal,
+    ) -> Result<(Entered, mpsc::Receiver<Job>)> {
         let (jobs, taken) = mpsc::channel(WAITING_MAX);
         let permit = self
             .shares
@@ -176,7 +180,9 @@ pub(super) async fn begin(
             .with_hint("Use SET TRANSACTION to choose the isolation level.");
         return failed(&failure);
     }
-    let (entered, jobs) = match server.transactions.enter(&principal) {
+    let token = random_id(&server.node);
+    let entered = token.and_then(|token| server.transactions.enter(token, &principal));
+    let (entered, jobs) = match entered {
         Ok(entered) => entered,
         Err(failure) => return failed(&failure),
     };

@@ -11,13 +11,19 @@
 //!
 //! A follower does not count the connections that it relays. The leader does, and its decisions close them on both nodes.
 //! A relayed client that stops reading counts as an opening of the follower until it reads again.
+//!
+//! Another Raft group knows nothing of this node's limits, so the connections that go there count here too
+//! ([`Admission::count_relayed`]).
+//!
+//! An HTTP request for another Raft group logs in there, so its connection stays an opening here. An eviction waits for such a
+//! request, which the other group counts ([`Admission::defer_eviction`]).
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use nodedb_bridge::budget::descriptors::{self, Eviction, Opening, Openings};
@@ -30,6 +36,7 @@ use nodedb_types::Result;
 use nodedb_types::limits::{CONNECTIONS_MAX, OPENING_BYTES, OPENINGS_MAX, OPENINGS_MIN};
 use nodedb_types::role::Role;
 use nodedb_types::role_budget::Limit;
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use super::login::lock;
 use super::round_robin;
@@ -40,6 +47,8 @@ const RESTRICTED_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The claimant of the clients of a Unix socket. [`Claimant::of_address`] never returns it, because it keeps only the network
 /// of an IPv6 address.
 const UNIX_CLAIMANT: Claimant = Claimant::Address(IpAddr::V6(Ipv6Addr::LOCALHOST));
+/// The claimant of all clients that this node relays to other Raft groups. It is no client's address either.
+const RELAYED_CLAIMANT: Claimant = Claimant::Address(IpAddr::V6(Ipv6Addr::from_bits(2)));
 
 /// Counts a node's client connections, before and after their login, to enforce its connection limits.
 #[derive(Default)]
@@ -60,8 +69,10 @@ pub struct Admission(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Whether the latest HTTP request was that of a restricted login.
-    is_restricted: AtomicBool,
+    /// Whether the latest HTTP request was that of a restricted login, or the connection's eviction waits.
+    has_write_timeout: AtomicBool,
+    /// Each request that another group answers holds a read lock.
+    proxied: OnceLock<Arc<RwLock<()>>>,
     /// The claimant for which the connection's polls count in [`round_robin`]. A session and a superuser have none.
     scheduled_as: Mutex<Option<Claimant>>,
 }
@@ -120,15 +131,35 @@ impl Admission {
 
     /// Runs the work of the connection until it finishes or the connection is evicted.
     pub(crate) async fn serve(self, eviction: Eviction, work: impl Future<Output = ()> + Unpin) {
-        let work = round_robin::run(move || *lock(&self.0.scheduled_as), work);
-        futures::future::select(pin!(work), pin!(eviction.happened())).await;
+        let own = self.clone();
+        let evicted = async move {
+            eviction.happened().await;
+            if let Some(proxied) = own.0.proxied.get() {
+                // The other group cannot end a response that the client does not read.
+                own.0.has_write_timeout.store(true, Ordering::Relaxed);
+                drop(Box::pin(proxied.write()).await);
+            }
+        };
+        let work = self.scheduled(work);
+        futures::future::select(pin!(evicted), pin!(work)).await;
+    }
+
+    /// Runs `work` within the connection's share of the thread's time.
+    pub(crate) async fn scheduled(self, work: impl Future<Output = ()> + Unpin) {
+        round_robin::run(move || *lock(&self.0.scheduled_as), work).await;
+    }
+
+    /// Keeps the connection from being evicted while the returned guard exists. Returns `None` if it has been evicted.
+    pub(crate) fn defer_eviction(&self) -> Option<OwnedRwLockReadGuard<()>> {
+        let proxied = self.0.proxied.get_or_init(Arc::default);
+        proxied.clone().try_read_owned().ok()
     }
 
     /// How long a write to the connection may wait for its client. An HTTP reply outlasts its session and its token, so
     /// nothing else frees the memory of one that is never read.
     pub(crate) fn write_timeout(&self) -> Option<Duration> {
         self.0
-            .is_restricted
+            .has_write_timeout
             .load(Ordering::Relaxed)
             .then_some(RESTRICTED_WRITE_TIMEOUT)
     }
@@ -161,7 +192,9 @@ impl Admission {
     /// as its budget has sessions. Further ones stay openings: they may be those of a proxy, so they are not refused.
     pub(crate) fn count_http(&self, node: &Node, principal: &Principal) -> Result<()> {
         let (claimant, is_restricted) = (principal.claimant(), principal.is_restricted());
-        self.0.is_restricted.store(is_restricted, Ordering::Relaxed);
+        self.0
+            .has_write_timeout
+            .store(is_restricted, Ordering::Relaxed);
         self.schedule_as((claimant != Claimant::Superuser).then_some(claimant));
         // Anybody can be anonymous, so that protects no connection from eviction.
         if matches!(principal.basis(), Some(Basis::Anonymous)) {
@@ -208,6 +241,12 @@ impl Admission {
             _ => true,
         };
         stays.then_some(()).ok_or_else(refused)
+    }
+
+    /// Counts a connection that is relayed to another Raft group. This node does not see its login, so all such connections
+    /// have one share. Beyond that they stay openings.
+    pub(crate) fn count_relayed(&self, node: &Node) {
+        let _ = self.count(node, RELAYED_CLAIMANT, None);
     }
 
     /// Stops counting the connection on this node, because the leader has taken it over.

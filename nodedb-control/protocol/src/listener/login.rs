@@ -109,7 +109,7 @@ pub struct Asked {
     verifier: Verifier,
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -296,8 +296,10 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
         let role = found.unwrap_or(owner);
         return check(&role).map(|()| Demand::Nothing(role));
     }
-    // The same after a restart, as a user's own is.
-    let seed = authenticated(&node.config.key_seed.to_le_bytes(), user.as_bytes());
+    // The same after a restart and in each Raft group, as a user's own is.
+    let shared = (catalog.directory().head.as_ref()).and_then(|head| head.salt_seed);
+    let key = shared.unwrap_or(node.config.key_seed);
+    let seed = authenticated(&key.to_le_bytes(), user.as_bytes());
     Ok(Demand::Password(Asked {
         user: user.to_owned(),
         origin,
@@ -699,7 +701,9 @@ pub fn with_pass(node: &Node, pass: &str) -> Result<Arc<Role>> {
 /// Sets the superuser's password. Does nothing if the password is unchanged.
 pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
     let owner = worker.node.catalogs.shared().owner();
-    let (known, salt) = (owner.password.clone(), random()?);
+    // Another group's copy of the password may be outdated.
+    let known = owner.password.clone().filter(|_| worker.node.group() == 0);
+    let salt = random()?;
     let new = bulk::aside(worker, move || {
         let is_known = known.is_some_and(|known| known.fits(&password));
         (!is_known).then(|| Verifier::new(&password, salt))

@@ -1,7 +1,9 @@
-//! What every protocol does with a connection: admission, TLS, login, and the relay to the leader.
+//! What every protocol does with a connection: admission, TLS, login, and the relay to the node that serves it.
 
 pub mod admission;
+pub(crate) mod groups;
 pub mod handover;
+pub(crate) mod introduction;
 pub(crate) mod jwt;
 mod key_set;
 pub mod login;

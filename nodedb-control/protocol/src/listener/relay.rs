@@ -1,41 +1,40 @@
-//! Brings a follower's clients to the leader.
+//! Brings a client to the node that serves it: the leader of this node's Raft group, or a node of another group.
 //!
-//! The follower ends the client's TLS, and carries its bytes over a connection between the nodes. That begins with an
-//! [`Introduction`]: who the client is, and how it has connected. The leader then serves it like a client of its own.
+//! The first node ends the client's TLS, and carries its bytes through a tunnel. That begins with an [`Introduction`]: who
+//! the client is, and how it has connected. The receiver then treats it like a client of its own, and may relay it again.
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, Either, select};
-use nodedb_bridge::budget::descriptors;
+use nodedb_transaction::catalog::directory::GroupId;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::Protocol;
+use nodedb_transaction::node::groups::Location;
 use nodedb_transaction::shutdown::FAREWELL;
 use nodedb_types::{Failure, Result, SqlState};
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub use super::tunnel::Tunnel;
+use super::groups;
+pub use super::groups::Destination;
+use super::introduction::Introduction;
+pub use super::tunnel::{Peers, Sender, Tunnel};
 use crate::admission::Admission;
-use crate::proxies::Proxies;
 use crate::shared::Listening;
 use crate::stream::Stream;
 
 /// How long a new connection waits for a leader, and the pause between two looks.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 const LEADER_POLL: Duration = Duration::from_millis(20);
-/// The time within which a follower must send the [`Introduction`] of a relayed client.
+/// The pause between two attempts to reach another group. Each may cost both nodes a TLS handshake.
+const GROUP_POLL: Duration = Duration::from_millis(100);
+/// The time within which a node must send the [`Introduction`] of a relayed client.
 pub(crate) const INTRODUCTION_MAX: Duration = Duration::from_secs(5);
 const BUFFER_BYTES: usize = 16 << 10;
-/// The byte that the leader sends to a follower to accept a relayed client. A node that is not the leader closes the
-/// connection instead.
-pub(crate) const ACCEPTED: u8 = 1;
 
 pub(crate) const PROTOCOLS: [Protocol; 5] = [
     Protocol::Postgres,
@@ -45,81 +44,109 @@ pub(crate) const PROTOCOLS: [Protocol; 5] = [
     Protocol::Points,
 ];
 
-/// The interface through which listeners reach the other nodes of the cluster. The server implements it.
-pub trait Peers: Send + Sync {
-    /// Returns the node id of the cluster's leader. Returns `None` if this node is the leader, or no leader is reachable.
-    fn leader(&self) -> Option<u64>;
-    /// Completes when the node `leader` is no longer the cluster's leader, or can no longer be reached.
-    fn leader_lost(&self, leader: u64) -> BoxFuture<'_, ()>;
-    /// Completes when `node` stops answering or is removed from the cluster.
-    fn node_lost(&self, node: u64) -> BoxFuture<'_, ()>;
-    fn dial(&self, node: u64) -> BoxFuture<'_, io::Result<Tunnel>>;
-    /// Accepts a TLS connection that another node has opened to relay a client. Returns the connection and that node's id.
-    fn accept(&self, socket: TcpStream) -> BoxFuture<'_, io::Result<(Tunnel, u64)>>;
-}
-
-/// The first message of a relayed connection, in which a follower tells the leader who the client is and how it has
-/// connected.
-#[derive(Serialize, Deserialize)]
-pub struct Introduction {
-    pub(crate) protocol: String,
-    pub(crate) client: Option<SocketAddr>,
-    /// The address at which the client connected to the follower.
-    pub(crate) server: Option<SocketAddr>,
-    /// The numeric codes of the client's TLS version and cipher suite, if its connection is encrypted.
-    pub(crate) encryption: Option<(u16, u16)>,
-    pub(crate) certified: Option<String>,
-    pub(crate) certificate_hash: Option<Vec<u8>>,
-    /// Whether the client has connected to a Unix socket. Older releases do not send this field and the next.
-    #[serde(default)]
-    pub(crate) is_unix: bool,
-    /// The follower's trusted proxies and host names.
-    #[serde(default)]
-    pub(crate) proxies: Proxies,
-}
-
-/// A follower's open connection to the leader, ready to relay one client's bytes.
+/// An open tunnel, ready to relay one client's bytes.
 pub struct Upstream {
     tunnel: Tunnel,
-    leader: u64,
+    /// The node at its other end, if that is the leader of this node's group.
+    leader: Option<u64>,
 }
 
-/// Decides which node serves a client whose TLS handshake is done. Returns a connection to the leader, or `None` if this
-/// node serves the client. Fails with 57P03 if the cluster has had no leader for 5 s.
+/// Decides which node serves a client whose TLS handshake is done. Returns a tunnel towards that node, or `None` if it is
+/// this node. Fails with 57P03 if the destination's group has had no leader for 5 s.
 pub async fn route(
     node: &Node,
     stream: &mut Stream,
     protocol: Protocol,
+    destination: Destination<'_>,
 ) -> Result<Option<Upstream>> {
     let Some((cluster, peers)) = node.cluster().zip(node.shared().peers.get()) else {
         return Ok(None);
     };
     let deadline = Instant::now() + LEADER_WAIT_MAX;
-    while !stream.is_relayed() {
-        if cluster.is_leading() {
-            stream.require_lease(cluster.replica.clone());
-            break;
-        }
-        if let Some(leader) = peers.leader() {
-            // reason: a leader that is stopped or cut off does not answer.
-            let introduced = pin!(timeout_at(
-                deadline,
-                introduce(node, &**peers, leader, stream, protocol)
-            ));
-            if let Either::Left((Ok(Ok(tunnel)), _)) =
-                select(introduced, peers.leader_lost(leader)).await
+    let upstream = loop {
+        let leads = stream.has_lease() || cluster.is_leading();
+        let leader = if leads { None } else { peers.leader() };
+        let is_late = Instant::now() >= deadline;
+        let (failure, pause) = match (destination.locate(node), leader) {
+            (Location::Group(group), _)
+                if leader.is_none() || destination.is_known(node, group) =>
             {
-                stream.admission.hand_over();
-                return Ok(Some(Upstream { tunnel, leader }));
+                let mut client = stream.introduce(node, protocol);
+                client.accepts_follower = matches!(destination, Destination::Follower(_));
+                match Box::pin(groups::open(node, group, &client, deadline)).await {
+                    Ok(tunnel) => break Upstream::of_other_group(tunnel),
+                    Err(failure) => (failure, GROUP_POLL),
+                }
             }
-        }
+            // A database that stays closed refuses the session, and says why.
+            (location, _) if leads && (location == Location::Here || is_late) => {
+                if location != Location::Here {
+                    node.check_directory()?;
+                }
+                stream.require_lease(cluster.replica.clone());
+                return Ok(None);
+            }
+            (_, Some(leader)) => {
+                let client = stream.introduce(node, protocol);
+                groups::check_hops(&client)?;
+                let introduced = async { client.send(peers.dial(leader).await?).await };
+                // reason: a leader that is stopped or cut off does not answer.
+                let introduced = pin!(timeout_at(deadline, introduced));
+                if let Either::Left((Ok(Ok(tunnel)), _)) =
+                    select(introduced, peers.leader_lost(leader)).await
+                {
+                    let leader = Some(leader);
+                    break Upstream { tunnel, leader };
+                }
+                (no_leader(), LEADER_POLL)
+            }
+            (_, None) if leads => {
+                // reason: a database is closed for a moment while it moves to another group.
+                sleep(LEADER_POLL).await;
+                continue;
+            }
+            (_, None) => (no_leader(), LEADER_POLL),
+        };
         if Instant::now() >= deadline {
-            return Err(no_leader());
+            return Err(failure);
         }
         // reason: an elected node takes clients a moment later, and does not tell the others.
-        sleep(LEADER_POLL).await;
+        sleep(pause).await;
+    };
+    match upstream.leader {
+        Some(_) => stream.admission.hand_over(),
+        None => stream.admission.count_relayed(node),
     }
-    Ok(None)
+    Ok(Some(upstream))
+}
+
+/// Like [`route`], for one request of a connection that stays on this node. Returns the group that serves the request and a
+/// tunnel to it, or `None` if that is this node's group. `idle` may offer a tunnel to a group that is open already.
+pub(crate) async fn route_request<T>(
+    node: &Node,
+    client: &Introduction,
+    destination: Destination<'_>,
+    mut idle: impl FnMut(GroupId) -> Option<T>,
+) -> Result<Option<(GroupId, Either<T, Tunnel>)>> {
+    let deadline = Instant::now() + LEADER_WAIT_MAX;
+    loop {
+        match destination.locate(node) {
+            Location::Group(group) => {
+                if let Some(open) = idle(group) {
+                    return Ok(Some((group, Either::Left(open))));
+                }
+                match groups::open(node, group, client, deadline).await {
+                    Ok(tunnel) => return Ok(Some((group, Either::Right(tunnel)))),
+                    Err(failure) if Instant::now() >= deadline => return Err(failure),
+                    Err(_) => {}
+                }
+            }
+            Location::Unavailable if Instant::now() < deadline => {}
+            Location::Here | Location::Unavailable => return Ok(None),
+        }
+        // reason: as in `route`.
+        sleep(GROUP_POLL).await;
+    }
 }
 
 pub fn no_leader() -> Failure {
@@ -128,76 +155,64 @@ pub fn no_leader() -> Failure {
     )
 }
 
-async fn introduce(
-    node: &Node,
-    peers: &dyn Peers,
-    leader: u64,
-    stream: &Stream,
-    protocol: Protocol,
-) -> io::Result<Tunnel> {
-    let introduction = serde_json::to_vec(&Introduction {
-        protocol: protocol.name().to_owned(),
-        client: stream.client(),
-        server: stream.server(),
-        encryption: stream.encryption_numbers(),
-        certified: stream.certified(),
-        certificate_hash: stream.certificate_hash().map(<[u8]>::to_vec),
-        is_unix: stream.is_unix(),
-        proxies: Proxies::clone(&stream.proxies(node)),
-    })?;
-    let length = u16::try_from(introduction.len()).map_err(io::Error::other)?;
-    let mut tunnel = peers.dial(leader).await?;
-    descriptors::check(tunnel.as_fd())?;
-    tunnel
-        .write_all(&[&length.to_le_bytes(), &introduction[..]].concat())
-        .await?;
-    tunnel.flush().await?;
-    match tunnel.read_u8().await? {
-        ACCEPTED => Ok(tunnel),
-        _ => Err(io::ErrorKind::InvalidData.into()),
-    }
-}
-
 impl Upstream {
-    /// Relays bytes between the client and the leader, until the leader disconnects or becomes unreachable. If this
-    /// node shuts down, the client's pending request is still answered. The tunnel is then half-closed, and the leader
+    fn of_other_group(tunnel: Tunnel) -> Upstream {
+        let leader = None;
+        Upstream { tunnel, leader }
+    }
+
+    /// Relays bytes between the client and the tunnel, until the other node disconnects or becomes unreachable. If this
+    /// node shuts down, the client's pending request is still answered. The tunnel is then half-closed, and the other node
     /// ends the session (57P01 over pgwire).
     pub fn carry<'a>(self, node: &'a Node, stream: &'a mut Stream) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let peers = node.shared().peers.get().expect("it has a cluster");
-            let client = stream.client();
-            let (mut from_client, mut to_client) = tokio::io::split(stream);
-            let (mut from_leader, mut to_leader) = tokio::io::split(self.tunnel);
-            let is_answered = AtomicBool::new(true);
-            let requests = async {
-                let sending = copy(
-                    &mut from_client,
-                    &mut to_leader,
-                    &is_answered,
-                    false,
-                    std::future::pending,
-                );
-                let is_idle = || is_answered.load(Ordering::Relaxed);
-                let closed = match node.shutdown.unless_begun(sending, is_idle).await {
-                    Some(closed) => closed,
-                    None => to_leader.shutdown().await,
-                };
-                // A client may close its half and still read.
-                if closed.is_ok() {
-                    std::future::pending::<()>().await;
-                }
-            };
-            let carried = async {
-                tokio::select! {
-                    biased;
-                    _ = copy(&mut from_leader, &mut to_client, &is_answered, true, || evicted_if_stalled(node, client)) => {}
-                    () = requests => {}
-                    () = peers.leader_lost(self.leader) => {}
-                }
-            };
-            node.shutdown.unless_begun(carried, || false).await;
+            let carried = carry(node, stream.client(), stream, self.tunnel);
+            match self.leader {
+                Some(leader) => drop(select(pin!(carried), peers.leader_lost(leader)).await),
+                // Keepalives break the tunnel itself.
+                None => carried.await,
+            }
         })
     }
+}
+
+/// Copies bytes in both directions between the connection of a `client` and its `server`, until the server's end is closed.
+pub(crate) async fn carry(
+    node: &Node,
+    address: Option<SocketAddr>,
+    client: impl AsyncRead + AsyncWrite,
+    server: impl AsyncRead + AsyncWrite,
+) {
+    let (mut from_client, mut to_client) = tokio::io::split(client);
+    let (mut from_server, mut to_server) = tokio::io::split(server);
+    let is_answered = AtomicBool::new(true);
+    let requests = async {
+        let sending = copy(
+            &mut from_client,
+            &mut to_server,
+            &is_answered,
+            false,
+            std::future::pending,
+        );
+        let is_idle = || is_answered.load(Ordering::Relaxed);
+        let closed = match node.shutdown.unless_begun(sending, is_idle).await {
+            Some(closed) => closed,
+            None => to_server.shutdown().await,
+        };
+        // A client may close its half and still read.
+        if closed.is_ok() {
+            std::future::pending::<()>().await;
+        }
+    };
+    let carried = async {
+        tokio::select! {
+            biased;
+            _ = copy(&mut from_server, &mut to_client, &is_answered, true, || evicted_if_stalled(node, address)) => {}
+            () = requests => {}
+        }
+    };
+    node.shutdown.unless_begun(carried, || false).await;
 }
 
 /// Counts a client that does not read as an opening, and completes when that is evicted. The leader may have closed its
@@ -242,14 +257,14 @@ async fn unless(
     }
 }
 
-/// Returns true if this node should serve the client itself. Otherwise it relays the connection to the cluster's
-/// leader, and returns false when the connection has closed. If there is no leader, it returns false without telling
-/// the client, so use it only for protocols that cannot report that error.
+/// Returns true if this node should serve the client itself. Otherwise it relays the connection to the leader of group 0,
+/// which has the default database, and returns false when the connection has closed. If there is no leader, it returns false
+/// without telling the client, so use it only for protocols that cannot report that error.
 pub async fn is_served_here(node: &Node, stream: &mut Stream, protocol: Protocol) -> bool {
     if node.cluster().is_none() {
         return true;
     }
-    let routed = Box::pin(route(node, stream, protocol));
+    let routed = Box::pin(route(node, stream, protocol, Destination::Group(0)));
     match node.shutdown.unless_begun(routed, || true).await {
         Some(Ok(None)) => return true,
         Some(Ok(Some(upstream))) => upstream.carry(node, stream).await,

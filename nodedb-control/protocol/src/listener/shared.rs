@@ -1,7 +1,7 @@
 //! What the listeners of one node share.
 
 use std::any::Any;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use nodedb_bridge::budget::descriptors::Eviction;
@@ -11,6 +11,7 @@ use nodedb_transaction::node::Node;
 use nodedb_types::role::Role;
 use tokio::sync::mpsc;
 
+use super::groups::KnownNodes;
 use crate::admission::Connections;
 use crate::buffers::Buffers;
 use crate::login::Logins;
@@ -35,6 +36,9 @@ pub struct Shared {
     pub peers: OnceLock<Box<dyn Peers>>,
     /// The channel that passes connections relayed by followers to the HTTP listener.
     pub(crate) relayed_http: OnceLock<mpsc::Sender<(Stream, Eviction)>>,
+    pub(crate) known_nodes: KnownNodes,
+    /// Whether the latest HTTP connection has waited in vain for a leader of this node's group.
+    pub(crate) lacks_leader: AtomicBool,
     pub(crate) samples: SampleCounts,
 }
 
@@ -76,6 +80,8 @@ impl Listening for Node {
                 proxies: OnceLock::new(),
                 peers: OnceLock::new(),
                 relayed_http: OnceLock::new(),
+                known_nodes: KnownNodes::default(),
+                lacks_leader: AtomicBool::new(false),
                 samples: SampleCounts::default(),
             })
         });

@@ -29,10 +29,11 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::rustls::{CipherSuite, ProtocolVersion};
 use tokio_rustls::server::TlsStream;
 
+use super::introduction::Introduction;
 use crate::admission::Admission;
 use crate::client_certificate::common_name;
 use crate::proxies::Proxies;
-use crate::relay::{Introduction, Tunnel};
+use crate::relay::Tunnel;
 use crate::shared::Listening;
 use crate::tls::{POSTGRES_ALPN, Tls};
 
@@ -63,7 +64,7 @@ enum Transport {
     Unix(UnixStream, u16),
     /// On the heap, because it is much larger than a plain connection.
     Tls(Box<Encrypted>),
-    /// Through a follower.
+    /// Through another node.
     Relayed(Box<(Tunnel, Introduction)>),
     /// From the process that embeds the node.
     InProcess(DuplexStream),
@@ -158,6 +159,30 @@ impl Stream {
         self.introduction().is_some()
     }
 
+    /// Whether a node of another Raft group has relayed the client to this one.
+    pub(crate) fn is_from_other_group(&self) -> bool {
+        self.introduction()
+            .is_some_and(|known| known.is_from_other_group)
+    }
+
+    /// Describes the client for the node to which this one relays it.
+    pub(crate) fn introduce(&self, node: &Node, protocol: Protocol) -> Introduction {
+        let hops = self.introduction().map_or(0, |known| known.hops);
+        Introduction {
+            protocol: protocol.name().to_owned(),
+            client: self.client(),
+            server: self.server(),
+            encryption: self.encryption_numbers(),
+            certified: self.certified(),
+            certificate_hash: self.certificate_hash().map(<[u8]>::to_vec),
+            is_unix: self.is_unix(),
+            proxies: Proxies::clone(&self.proxies(node)),
+            hops: hops.saturating_add(1),
+            accepts_follower: false,
+            is_from_other_group: false,
+        }
+    }
+
     fn introduction(&self) -> Option<&Introduction> {
         match &self.transport {
             Transport::Relayed(relayed) => Some(&relayed.1),
@@ -231,9 +256,18 @@ impl Stream {
         self.lease = Some(replica);
     }
 
+    /// Whether the connection checks the lease.
+    pub(crate) fn has_lease(&self) -> bool {
+        self.lease.is_some()
+    }
+
     /// Pushes bytes back into the stream, so that the next reads return them again.
     pub fn unread(&mut self, bytes: Bytes) {
-        self.unread = bytes;
+        self.unread = if self.unread.is_empty() {
+            bytes
+        } else {
+            [&bytes[..], &self.unread[..]].concat().into()
+        };
     }
 
     /// Whether anything was read since the last call.
@@ -336,7 +370,7 @@ impl Stream {
 
     /// Returns the numeric codes of the client's TLS version and cipher suite, or `None` if its connection is not
     /// encrypted.
-    pub(crate) fn encryption_numbers(&self) -> Option<(u16, u16)> {
+    fn encryption_numbers(&self) -> Option<(u16, u16)> {
         let Transport::Tls(stream) = &self.transport else {
             return self.introduction()?.encryption;
         };

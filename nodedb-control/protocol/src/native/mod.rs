@@ -10,6 +10,7 @@ mod copy;
 mod decode;
 mod live;
 mod mcp;
+mod route;
 mod schema;
 mod statement;
 
@@ -49,7 +50,6 @@ use crate::buffers::{Buffers, Counted};
 use crate::listener::handover::hand_over;
 use crate::listener::jwt::run_as;
 use crate::login::{self, Demand};
-use crate::relay;
 use crate::shared::Listening;
 use crate::stream::{Stream, UNIX_CLIENT};
 use answer::{PIECE_BYTES, RowWriter};
@@ -81,8 +81,7 @@ pub async fn serve_as(mut stream: Stream, worker: Rc<Worker>, claims: Option<Arc
         return;
     }
     // A client of a node that stops is told below.
-    if opened.is_some() && !relay::is_served_here(&worker.node, &mut stream, Protocol::Native).await
-    {
+    if opened.is_some() && !route::is_served_here(&worker.node, &mut stream).await {
         return;
     }
     converse(stream, worker, None, claims).await;

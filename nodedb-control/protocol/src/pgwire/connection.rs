@@ -18,8 +18,9 @@ use nodedb_control::session::transaction::idle_in_transaction;
 use nodedb_control::worker::pool::{self, Pool, Purpose};
 use nodedb_query::settings::FollowerReads;
 use nodedb_transaction::node::activity::{Origin, Protocol};
+use nodedb_transaction::node::groups::Location;
 use nodedb_transaction::node::principal::Principal;
-use nodedb_transaction::node::{Counters, Worker, cluster};
+use nodedb_transaction::node::{Counters, Node, Worker, cluster};
 use nodedb_transaction::persist::follower;
 use nodedb_transaction::shutdown::{self, FAREWELL};
 use nodedb_types::scram::{BOUND_MECHANISM, MECHANISM};
@@ -33,9 +34,10 @@ use super::reply::{self, Authentication, Severity};
 use super::results::{Stop, show, watched};
 use super::socket::{End, Socket};
 use super::{encryption, notifications, value};
+use crate::listener::groups;
 use crate::listener::handover::hand_over;
 use crate::login::{self, Demand};
-use crate::relay::{self, Upstream};
+use crate::relay::{self, Destination, Upstream};
 use crate::shared::Listening;
 use crate::stream::Stream;
 
@@ -46,7 +48,7 @@ const VERSION: u32 = 3 << 16 | 2;
 enum Started {
     /// With the state of a replication connection, if it is one.
     Session(Box<Session>, Option<Box<Replication>>),
-    /// The leader serves the client.
+    /// Another node serves the client.
     Relayed(Box<Upstream>),
     /// The client has logged in on the listener, so another worker must open its session.
     Moves(Pool, Box<LoggedIn>),
@@ -131,7 +133,11 @@ async fn converse(stream: Stream, worker: Rc<Worker>, logged_in: Option<Box<Logg
         Some(Ok(Started::Moves(pool, client))) => {
             return move_on(pool, socket.into_stream(), client).await;
         }
-        Some(Ok(Started::Done)) => Ok(()),
+        Some(Ok(Started::Done)) => {
+            // reason: libpq takes a TLS connection that ends without its closing alert for a failed cancel. It may be gone.
+            let _ = tokio::time::timeout(FAREWELL, socket.close()).await;
+            Ok(())
+        }
         Some(Err(end)) => Err(end),
         None => Err(End::Broken(Failure::new(
             SqlState::CannotConnectNow,
@@ -182,10 +188,7 @@ async fn start(socket: &mut Socket, worker: &Rc<Worker>, origin: Origin) -> Resu
             Opening::Tls => encryption::answer(socket, tls).await?,
             Opening::Gssapi => encryption::answer(socket, None).await?,
             Opening::Cancel { process, secret } => {
-                worker.node.sessions.cancel(process, &secret);
-                // The session may be this follower's, or the leader's.
-                let relayed = Box::pin(route(socket, worker, bytes)).await?;
-                return Ok(relayed.unwrap_or(Started::Done));
+                return Box::pin(cancel(socket, worker, process, &secret, bytes)).await;
             }
             Opening::Startup {
                 major,
@@ -194,8 +197,9 @@ async fn start(socket: &mut Socket, worker: &Rc<Worker>, origin: Origin) -> Resu
             } => {
                 let is_on_follower = Box::pin(reads_here(worker, &parameters)).await;
                 let is_on_follower = is_on_follower.map_err(End::Broken)?;
+                let to = destination(&worker.node, &parameters);
                 if !is_on_follower
-                    && let Some(relayed) = Box::pin(route(socket, worker, bytes)).await?
+                    && let Some(relayed) = Box::pin(route(socket, worker, to, bytes)).await?
                 {
                     return Ok(relayed);
                 }
@@ -244,7 +248,8 @@ fn begin(socket: &mut Socket, worker: &Rc<Worker>, client: &LoggedIn) -> Result<
         minor,
         is_on_follower,
     } = *client;
-    let secret = nodedb_transaction::random::random::<32>().map_err(End::Broken)?;
+    let mut secret = nodedb_transaction::random::random::<32>().map_err(End::Broken)?;
+    groups::mark_cancel_key(&worker.node, &mut secret);
     // The longer cancel key came with 3.2; older clients take four bytes.
     let secret = if minor >= 2 {
         &secret[..]
@@ -281,30 +286,89 @@ fn begin(socket: &mut Socket, worker: &Rc<Worker>, client: &LoggedIn) -> Result<
     Ok(Started::Session(Box::new(session), replication))
 }
 
-/// Gives the connection to the leader, unless that is this node. `read`: the start-up message and what followed it.
-async fn route(socket: &mut Socket, worker: &Worker, read: Bytes) -> Result<Option<Started>, End> {
-    let routed = relay::route(&worker.node, &mut socket.stream, Protocol::Postgres).await;
+/// Gives the connection to the node that serves it, unless that is this one. `read`: the start-up message and what
+/// followed it.
+async fn route(
+    socket: &mut Socket,
+    worker: &Worker,
+    to: Destination<'_>,
+    read: Bytes,
+) -> Result<Option<Started>, End> {
+    let routed = relay::route(&worker.node, &mut socket.stream, Protocol::Postgres, to).await;
     Ok(routed.map_err(End::Broken)?.map(|upstream| {
         socket.stream.unread(read);
         Started::Relayed(Box::new(upstream))
     }))
 }
 
-/// Whether this node follows and the client has asked for that. Then its catalog is ready for the login.
-async fn reads_here(worker: &Worker, parameters: &[(String, String)]) -> Result<bool> {
-    let follows = |known: &&Arc<cluster::Cluster>| known.role() == cluster::Role::Following;
-    let Some(cluster) = worker.node.cluster().filter(follows) else {
-        return Ok(false);
-    };
+/// Handles a cancel request. Its session may be on this node, in the group that the secret names, or on this node's leader.
+async fn cancel(
+    socket: &mut Socket,
+    worker: &Worker,
+    process: u32,
+    secret: &[u8],
+    request: Bytes,
+) -> Result<Started, End> {
+    let node = &worker.node;
+    let is_here = node.sessions.cancel(process, secret);
+    if socket.stream.is_from_other_group() {
+        if is_here {
+            socket.out.extend_from_slice(&[groups::CANCELLED]);
+        }
+        return Ok(Started::Done);
+    }
+    if node.has_groups() {
+        let client = socket.stream.introduce(node, Protocol::Postgres);
+        // A key from before the second group has random bits there. Its session is in this node's group.
+        if is_here || groups::cancel(node, client, secret, &request).await {
+            return Ok(Started::Done);
+        }
+    }
+    let relayed = route(socket, worker, Destination::Group(node.group()), request).await?;
+    Ok(relayed.unwrap_or(Started::Done))
+}
+
+/// The database that a start-up message names. The default is the user's name.
+fn database(parameters: &[(String, String)]) -> &str {
+    let named = parameter(parameters, "database").filter(|name| !name.is_empty());
+    named.or(parameter(parameters, "user")).unwrap_or_default()
+}
+
+/// The follower reads that a start-up message asks for. A replication connection always needs the leader.
+fn follower_reads(parameters: &[(String, String)]) -> Result<FollowerReads> {
     if replication::is_requested(parameter(parameters, "replication"))? {
-        return Ok(false);
+        return Ok(FollowerReads::Off);
     }
     let settings = settings(parameters)?;
-    match FollowerReads::among(settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))? {
-        FollowerReads::Off => return Ok(false),
-        mode => follower::prepare_read(worker, cluster, mode).await?,
+    FollowerReads::among(settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))
+}
+
+fn destination<'a>(node: &Node, parameters: &'a [(String, String)]) -> Destination<'a> {
+    // The node that serves the client reports a wrong setting.
+    let follows = || follower_reads(parameters).is_ok_and(|mode| mode != FollowerReads::Off);
+    if node.has_groups() && follows() {
+        Destination::Follower(database(parameters))
+    } else {
+        Destination::Database(database(parameters))
     }
-    Ok(true)
+}
+
+/// Whether this node follows in the database's group and the client has asked for that. Then its catalog is ready for the
+/// login.
+async fn reads_here(worker: &Worker, parameters: &[(String, String)]) -> Result<bool> {
+    let node = &worker.node;
+    let follows = |known: &&Arc<cluster::Cluster>| known.role() == cluster::Role::Following;
+    let Some(cluster) = node.cluster().filter(follows) else {
+        return Ok(false);
+    };
+    let (mode, name) = (follower_reads(parameters)?, database(parameters));
+    // The database of another group does not need this group's leader.
+    let is_elsewhere = || matches!(groups::of_database(node, name), Some(Location::Group(_)));
+    if mode == FollowerReads::Off || node.has_groups() && is_elsewhere() {
+        return Ok(false);
+    }
+    follower::prepare_read(worker, cluster, mode).await?;
+    Ok(Destination::Follower(name).locate(node) == Location::Here)
 }
 
 fn parameter<'a>(parameters: &'a [(String, String)], wanted: &str) -> Option<&'a str> {
@@ -389,7 +453,7 @@ fn open(
 ) -> Result<(Session, Option<Box<Replication>>)> {
     let of = |wanted: &str| parameter(parameters, wanted);
     let user = user(parameters)?;
-    let database = of("database").filter(|d| !d.is_empty()).unwrap_or(user);
+    let database = database(parameters);
     let worker = &match worker.in_database(database) {
         // Clients name the database after their user by default. That name is no role's on a node without passwords.
         Err(_) if database == user && *principal.role.name != *user => worker.clone(),

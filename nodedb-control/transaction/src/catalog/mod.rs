@@ -18,6 +18,7 @@
 //! | [`serial`], [`key_value`] | defaults that call sequences, and the options of key-value tables |
 //! | [`stream_history`] | the schema changes that readers of a change stream must know |
 //! | [`publication`], [`slot`], [`replication_history`] | what a publisher of logical replication stores |
+//! | [`directory`] | the Raft groups of a cluster, and the group of each database |
 //! | [`file_set`] | the rows of the ledger of folders in tablespaces |
 //! | [`audit`] | the rows of the audit log and their hash chain |
 
@@ -28,6 +29,7 @@ pub(crate) mod comment;
 pub mod consumer;
 pub mod database;
 pub mod dependency;
+pub mod directory;
 pub mod file_set;
 pub mod footprint;
 pub mod group;
@@ -52,6 +54,7 @@ pub mod sequence;
 pub mod serial;
 pub mod slot;
 pub mod snapshot;
+pub mod split;
 pub mod stream;
 pub mod stream_history;
 pub mod subscription;

@@ -18,6 +18,7 @@ use nodedb_types::schema::{Namespace, Stream};
 use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Index, IndexId, Result, SqlState};
 
 use super::Catalogs;
+use super::directory::{Entry, Key};
 use super::object::Object;
 use super::replication_history::Written;
 use super::sequence::Values;
@@ -83,6 +84,9 @@ pub enum Change {
     /// Creates a database, or replaces its definition.
     PutDatabase(Arc<Database>),
     DropDatabase(DatabaseId),
+    /// Creates or replaces an entry of the directory of groups.
+    PutEntry(Arc<Entry>),
+    DropEntry(Key),
 }
 
 /// A resource that must be cleaned up after schema changes are committed or rolled back.
@@ -134,6 +138,8 @@ impl Change {
             Change::DropRole(name) => to.without_role(name),
             Change::PutDatabase(database) => to.with_database(database.clone()),
             Change::DropDatabase(id) => to.without_database(*id),
+            Change::PutEntry(entry) => to.with_entry(Entry::clone(entry)),
+            Change::DropEntry(key) => to.without_entry(*key),
         }
     }
 

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::Snapshot;
+use super::directory::State;
 use nodedb_dispatch::disk_quota::{Disk, Limit, Quota};
 
 /// The newest catalog snapshot of one database.
@@ -123,7 +124,8 @@ impl All {
             .with_invalid_indexes(&self.invalid_indexes)
     }
 
-    /// Keeps the catalogs of exactly the databases that `newest` lists, and gives them its roles and databases.
+    /// Keeps the catalogs of exactly the databases that `newest` lists, and gives them its roles and databases. A
+    /// database of another group gets an empty catalog.
     fn follow(&mut self, newest: &Snapshot) {
         for known in self.by_id.clone().into_values() {
             let before = known.load();
@@ -133,6 +135,13 @@ impl All {
         }
         self.by_id
             .retain(|id, _| newest.database_by_id(*id).is_some());
+        for (&id, placement) in &newest.directory().placements {
+            let is_missing = !self.by_id.contains_key(&id) && newest.database_by_id(id).is_some();
+            if is_missing && placement.state == State::Elsewhere {
+                let empty = Published::new(self.numbered(newest.empty_beside(id)));
+                self.by_id.insert(id, empty);
+            }
+        }
     }
 }
 
@@ -172,6 +181,7 @@ impl Catalogs {
         self.lock().by_id.get(&id).cloned()
     }
 
+    /// The catalogs of all databases, also of closed ones. Jobs use `Node::open_catalogs`.
     pub fn all(&self) -> Vec<Arc<Published>> {
         self.lock().by_id.values().cloned().collect()
     }

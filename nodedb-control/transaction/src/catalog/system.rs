@@ -10,7 +10,7 @@
 //! | 6 | sys.sequences | id | name, definition as jsonb ([`super::sequence`]) |
 //! | 7 | sys.sequence_values | as the definition names it | position that no value given so far is behind |
 //! | 8 | sys.objects | id | name, source, definition as jsonb ([`super::object`]) |
-//! | 9 | sys.schemas | id | name, definition as jsonb ([`super::namespace`], [`super::database`]) |
+//! | 9 | sys.schemas | id | name, definition as jsonb ([`super::namespace`], [`super::database`], [`super::directory`]) |
 //! | 10 | sys.roles | name | id, definition as jsonb ([`super::role`]) |
 //! | 11 | sys.audit | number | who has changed what, and the hash that chains the rows ([`super::audit`]) |
 //! | 12 | sys.stream_history | stream and number | event, and the table's row of sys.collections before it ([`super::stream_history`]) |

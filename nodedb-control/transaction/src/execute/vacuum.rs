@@ -39,6 +39,8 @@ pub enum Scope {
     Database(DatabaseId),
     /// A table, by the id that it was created with.
     Table(CollectionId),
+    /// No table: a split has deleted the databases of its other side.
+    Split,
 }
 
 impl Scope {
@@ -47,6 +49,7 @@ impl Scope {
         match self {
             Scope::Database(id) => format!("{REQUEST_PREFIX}database {}", id.0),
             Scope::Table(id) => format!("{REQUEST_PREFIX}table {}", id.0),
+            Scope::Split => format!("{REQUEST_PREFIX}split"),
         }
     }
 }
@@ -159,7 +162,7 @@ pub fn full<'a>(worker: &'a Worker, scopes: &'a [Scope]) -> LocalBoxFuture<'a, R
         let rows = keys.map(|key| vec![Value::Text(key), Value::Int8(node.clock.next().0 as i64)]);
         store::put_all(worker, COUNTERS, &Vec::from_iter(rows)).await?;
         // Every request covers what was dropped.
-        let mut existing = BTreeSet::new();
+        let mut existing = BTreeSet::from([Scope::Split.key()]);
         for catalog in node.catalogs.snapshots() {
             existing.insert(Scope::Database(catalog.database_id()).key());
             existing.extend(
@@ -236,12 +239,20 @@ async fn carry_out(worker: &Worker, progress: &mut VacuumProgress) -> Result<Ret
         progress.skipped_looks += 1;
         return Ok(Retained::default());
     }
-    let retained = rewrite(worker, &open.into_iter().map(|(key, _)| key).collect()).await?;
-    if retained.on_cores.contains(&Retainer::Transaction) {
+    let keys = BTreeSet::from_iter(open.into_iter().map(|(key, _)| key));
+    let retained = rewrite(worker, &keys).await?;
+    // A new group's first full backup runs at this very time, and holds the blocks. Nobody is there to repeat the request.
+    let awaits_backup = keys.contains(&Scope::Split.key())
+        && retained.on_cores.contains(&Retainer::Backup)
+        && progress.looks_to_skip < SKIPPED_LOOKS_MAX;
+    let awaits_transaction = retained.on_cores.contains(&Retainer::Transaction);
+    if awaits_transaction || awaits_backup {
         (progress.postponed, progress.skipped_looks) = (Some(newest), 0);
         progress.looks_to_skip =
             (2 * progress.looks_to_skip).clamp(SKIPPED_LOOKS_MIN, SKIPPED_LOOKS_MAX);
-        tracing::info!("this node will repeat VACUUM FULL, because transactions retain values");
+        if awaits_transaction {
+            tracing::info!("this node will repeat VACUUM FULL, because transactions retain values");
+        }
         return Ok(retained);
     }
     progress.done = Some(newest);

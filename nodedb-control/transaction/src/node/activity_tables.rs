@@ -93,6 +93,12 @@ impl SessionTables for Registry {
                 catalog: reader.snapshot.clone(),
                 reader: reader.who.clone(),
             })),
+            "ndb_groups" => Some(Arc::new(super::groups::GroupTable(
+                self.node.get()?.clone(),
+            ))),
+            "ndb_databases" => Some(Arc::new(super::groups::DatabaseTable(
+                self.node.get()?.clone(),
+            ))),
             "ndb_load" => Some(Arc::new(super::load::LoadTable {
                 monitor: self.node()?.monitor.clone(),
                 reader: reader.who.clone(),
@@ -140,7 +146,7 @@ impl SessionTables for Registry {
                     |own: &&Arc<Activity>| own.database == id && own.origin.client.is_some();
                 let sessions = self.activities();
                 let clients = sessions.iter().filter(is_client).inspect(|own| own.flush());
-                let mut fields = database(id).fields(clients.count(), node.started_us);
+                let mut fields = database(id).fields(clients.count(), node.counters.started_us);
                 if hides_totals(&reader.who, catalog) {
                     fields.retain(|(name, _)| !name.starts_with("tup_"));
                 }

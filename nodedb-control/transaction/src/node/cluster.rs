@@ -11,7 +11,9 @@ use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::{CollectionId, CommitTs, DataType, DatabaseId, Result, Value};
 use tokio::sync::watch;
 
+use super::groups::{Route, away};
 use super::virtual_table::{batch_of, columns_of};
+use crate::catalog::directory::GroupId;
 
 /// The interface through which sessions reach the Raft thread. The server provides it.
 pub trait Raft: Send + Sync {
@@ -43,8 +45,29 @@ pub trait Raft: Send + Sync {
     fn purge_log(&self) -> BoxFuture<'_, bool>;
     /// Compares the rows on every node with those on this node, the leader, and returns the differences.
     fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>>;
-    /// Replaces the cluster's keys. Returns their new generation, and the nodes that have not taken them yet.
-    fn rotate_keys(&self) -> BoxFuture<'_, Result<(u32, Vec<u64>)>>;
+    /// Replaces the cluster's keys. Returns their new generation, and the nodes and groups that have not taken them yet.
+    fn rotate_keys(&self) -> BoxFuture<'_, Result<(u32, Vec<String>)>>;
+    /// The newest generation of keys that a node of this group has confirmed, with the fingerprint of that certificate.
+    fn certificate_of(&self, _node: u64) -> Option<(u32, String)> {
+        None
+    }
+    /// Whether this is a group 0 that was recovered without another group, and so takes the directory from its own data.
+    fn keeps_directory(&self) -> bool {
+        false
+    }
+    /// The id of the cluster, which all its groups share.
+    fn cluster_id(&self) -> u64 {
+        0
+    }
+    /// The Raft group of this node, and the generation of that group.
+    fn group(&self) -> (GroupId, u32) {
+        (0, 0)
+    }
+    /// Sends a request to the leader of a group, and returns its answer. Fails with 57P03 if the request was not delivered,
+    /// and with 40003 if the answer was lost.
+    fn ask_group(&self, route: Route, _request: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        Box::pin(std::future::ready(Err(away(route.group))))
+    }
 }
 
 /// Whether this node is a follower, is becoming the leader, or is the leader of its cluster. The value only advances in

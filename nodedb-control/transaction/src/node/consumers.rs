@@ -219,7 +219,7 @@ impl ConsumedLog {
         };
         // In this order: a transaction locks before it logs, and publishes its catalog before it unlocks.
         let (logged, open) = (consumers.logged_bytes(), node.relations.holders());
-        let catalogs = node.catalogs.snapshots();
+        let catalogs = node.catalogs_with_readers();
         let mut streams = catalogs.iter().flat_map(|catalog| catalog.all_streams());
         let has_streams = streams.next().is_some();
         // A stopped consumer counts too, because it may be repaired.
@@ -263,8 +263,8 @@ impl ConsumedLog {
 }
 
 /// Whether a database has a consumer group. It may read any retained log, so [`Consumers::read_to`] does not cover it.
-pub fn has_groups(node: &super::Node) -> bool {
-    let mut all = (node.catalogs.snapshots().into_iter()).flat_map(|own| consumer::all(&own));
+pub fn has_consumer_groups(node: &super::Node) -> bool {
+    let mut all = (node.catalogs_with_readers().into_iter()).flat_map(|own| consumer::all(&own));
     all.any(|known| known.kind == consumer::Kind::Group)
 }
 
@@ -307,7 +307,7 @@ impl LogSamples {
         if samples.len() as u64 > CONSUMER_LOG_BYTES_MAX / CONSUMER_SAVE_BYTES + 1 {
             samples.pop_front();
         }
-        let catalogs = node.catalogs.snapshots();
+        let catalogs = node.catalogs_with_readers();
         let readers = catalogs.iter().flat_map(|catalog| log_readers(catalog));
         let oldest = readers.filter_map(saved).min();
         let from = oldest.map_or(u64::MAX, |oldest| {

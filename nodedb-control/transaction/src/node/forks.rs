@@ -124,9 +124,11 @@ pub fn list(monitor: &Monitor) -> Vec<Fork> {
     (monitor.host.get()).map_or_else(Vec::new, |host| host.forks().list())
 }
 
-/// Returns the warning for a statement that revokes a login, if the node has forks.
-pub fn revocation_warning(monitor: &Monitor) -> Option<Failure> {
-    (!list(monitor).is_empty()).then(|| {
+/// Returns the warning for a statement that revokes a login, if the node or the leader of another group has forks.
+pub fn revocation_warning(node: &super::Node) -> Option<Failure> {
+    let has_forks =
+        !list(&node.monitor).is_empty() || node.group_health().iter().any(|own| own.has_forks);
+    has_forks.then(|| {
         Failure::new(
             SqlState::Warning,
             "forks may still accept the earlier login",

@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod consumers;
 pub mod extension_folder;
 pub mod forks;
+pub mod groups;
 pub mod ids;
 pub mod job;
 pub mod ledger;
@@ -114,6 +115,7 @@ pub struct Node {
     pub lineage: Arc<lineage::KnownLineage>,
     pub catalogs: Catalogs,
     pub footprints: Footprints,
+    pub groups: groups::Groups,
     pub ids: ids::Ids,
     pub jobs: Jobs,
     pub audit: audit::Log,
@@ -125,8 +127,6 @@ pub struct Node {
     /// The state that the protocol listeners share. Its concrete type is defined in `nodedb-protocol`.
     pub listeners: OnceLock<Box<dyn Any + Send + Sync>>,
     pub transactions: transactions::Transactions,
-    /// When the node began to serve, in microseconds since 1970.
-    started_us: i64,
     pub moves: moves::Moves,
     pub victims: Victims,
     pub advisory: Advisory,
@@ -166,6 +166,8 @@ pub struct Node {
 /// The node's counters since startup, for `/metrics`.
 #[derive(Default)]
 pub struct Counters {
+    /// When the node began to serve, in microseconds since 1970.
+    started_us: i64,
     pub statements: AtomicU64,
     pub failures: AtomicU64,
     pub rows_sent: AtomicU64,
@@ -225,6 +227,7 @@ impl Node {
             footprints: Footprints::new(config.shards),
             config,
             catalogs: Catalogs::default(),
+            groups: groups::Groups::default(),
             ids: ids::Ids::default(),
             jobs: Jobs::default(),
             audit: audit::Log::default(),
@@ -234,13 +237,15 @@ impl Node {
             is_on_network: AtomicBool::new(false),
             listeners: OnceLock::new(),
             transactions: transactions::Transactions::default(),
-            started_us: clock.time().unix_us(),
             moves: moves::Moves::default(),
             victims: Victims::default(),
             advisory: Advisory::default(),
             ranges: RangeLocks::default(),
             relations: TableLocks::default(),
-            counters: Counters::default(),
+            counters: Counters {
+                started_us: clock.time().unix_us(),
+                ..Counters::default()
+            },
             statistics: statistics::Statistics::default(),
             monitor: Arc::default(),
             polls: Arc::default(),
@@ -317,7 +322,7 @@ impl Sessions for Node {
     }
 
     fn started_us(&self) -> i64 {
-        self.started_us
+        self.counters.started_us
     }
 
     fn configured_us(&self) -> i64 {

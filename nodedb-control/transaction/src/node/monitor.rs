@@ -84,6 +84,14 @@ pub(super) struct CoreTotals {
     pub wal_bytes: Counter,
     wal_syncs: Counter,
     wal_sync_us: Counter,
+    stored_bytes: Counter,
+}
+
+impl Monitor {
+    /// The used bytes of the shards' files, as of the last call of [`collect_cores`].
+    pub(super) fn stored_bytes(&self) -> i64 {
+        self.cores.stored_bytes.get()
+    }
 }
 
 /// The number of errors in each class of SQLSTATEs. Every class is present from the start, so that its first error shows
@@ -147,6 +155,8 @@ pub fn collect_cores(worker: &Worker) -> LocalBoxFuture<'_, Result<Vec<CoreRepor
         totals
             .wal_sync_us
             .raise(sum(|r| r.activity.wal_syncs.sum_us));
+        let free_bytes = sum(|r| r.checkpoints.store_free_bytes);
+        (totals.stored_bytes).set(sum(|r| r.checkpoints.store_bytes).saturating_sub(free_bytes));
         Ok(reports)
     })
 }
@@ -171,7 +181,7 @@ pub(super) fn checkpoints(node: &Node) -> Fields {
         ("buffers_backend", 0.into()),
         ("buffers_backend_fsync", 0.into()),
         ("buffers_alloc", cores.pages_read.value()),
-        ("stats_reset", Value::TimestampTz(node.started_us)),
+        ("stats_reset", Value::TimestampTz(node.counters.started_us)),
     ]
 }
 
@@ -187,7 +197,7 @@ pub(super) fn wal(node: &Node) -> Fields {
         ("wal_sync", cores.wal_syncs.value()),
         ("wal_write_time", Value::Float8(0.0)),
         ("wal_sync_time", cores.wal_sync_us.milliseconds()),
-        ("stats_reset", Value::TimestampTz(node.started_us)),
+        ("stats_reset", Value::TimestampTz(node.counters.started_us)),
     ]
 }
 
@@ -201,7 +211,7 @@ pub(super) fn archiver(node: &Node) -> Fields {
         ("last_archived_time", time(counts.last_stored_ms)),
         ("failed_count", Value::Int8(counts.failed as i64)),
         ("last_failed_time", time(counts.last_failed_ms)),
-        ("stats_reset", Value::TimestampTz(node.started_us)),
+        ("stats_reset", Value::TimestampTz(node.counters.started_us)),
     ]
 }
 
@@ -229,7 +239,7 @@ pub(super) fn shared_by_databases(node: &Node, reader: &Authority) -> Fields {
     let mut row: Fields = vec![("datid", Value::Int8(0))];
     if reader.reads_all_stats() {
         let files = node.executor.as_ref().and_then(|own| own.temporary_files());
-        row.extend(DatabaseCounters::default().fields(0, node.started_us));
+        row.extend(DatabaseCounters::default().fields(0, node.counters.started_us));
         // The last value of a column counts.
         row.extend(blocks(node));
         let written = files.map_or(0, |own| own.written_bytes() as i64);

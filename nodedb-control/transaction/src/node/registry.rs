@@ -100,16 +100,14 @@ impl Registry {
         })
     }
 
-    /// Cancels the running statement of the session with this process id. A wrong secret is silently ignored.
-    pub fn cancel(&self, process: u32, secret: &[u8]) {
+    /// Cancels the running statement of the session with this process id. Returns false, and does nothing, if there is no
+    /// such session or the secret is wrong.
+    pub fn cancel(&self, process: u32, secret: &[u8]) -> bool {
         let open = self.entries();
         let entry = open.iter().find(|(id, _)| **id as u32 == process);
-        if let Some((_, entry)) = entry
-            && !entry.secret.is_empty()
-            && is_same(&entry.secret, secret)
-        {
-            entry.cancel.raise();
-        }
+        let fits = |entry: &&Entry| !entry.secret.is_empty() && is_same(&entry.secret, secret);
+        let found = entry.map(|(_, entry)| entry).filter(fits);
+        found.inspect(|entry| entry.cancel.raise()).is_some()
     }
 
     /// Cancels all running statements with 57P01.

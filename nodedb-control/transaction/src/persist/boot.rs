@@ -27,7 +27,7 @@ use super::{audit, sequence, store, stream_history};
 use crate::catalog::consumer::AT_COMMIT;
 use crate::catalog::object::Object;
 use crate::catalog::snapshot::Snapshot;
-use crate::catalog::{database, namespace, role, serial, stream, system, trigger};
+use crate::catalog::{database, directory, namespace, role, serial, stream, system, trigger};
 use crate::node::Worker;
 
 /// Loads and publishes the catalog at startup. Also drops orphans: objects that exist on the cores but not in the
@@ -36,7 +36,13 @@ pub fn boot(worker: &Rc<Worker>) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(async move {
         let reports = reports(worker).await?;
         make_system_collections(worker, &reports).await?;
-        let catalogs = read(worker, &Scope::All).await?;
+        let mut catalogs = read(worker, &Scope::All).await?;
+        if let Some(first) = catalogs.first()
+            && super::directory::is_foreign(worker, first)
+        {
+            super::directory::detach(worker, first).await?;
+            catalogs = read(worker, &Scope::All).await?;
+        }
         drop_orphans(worker, &reports, &catalogs).await?;
         for catalog in &catalogs {
             reconcile_streams(worker, &reports, catalog).await?;
@@ -101,6 +107,9 @@ pub(super) async fn read(worker: &Worker, scope: &Scope) -> Result<Vec<Snapshot>
     let mut schemas = Vec::new();
     for row in scope.scan(worker, system::NAMESPACES).await? {
         match database::split_key(&row[0])? {
+            _ if directory::is_entry(system::integer(&row[0])?) => {
+                shared = shared.with_entry(directory::Entry::read(&row)?)
+            }
             (_, id) if id == NamespaceId::DATABASE.0 => {
                 shared = shared.with_database(Arc::new(database::read(&row)?))
             }
@@ -108,7 +117,7 @@ pub(super) async fn read(worker: &Worker, scope: &Scope) -> Result<Vec<Snapshot>
         }
     }
     let empty = shared
-        .all_databases()
+        .stored_databases()
         .filter(|known| scope.has(known.id))
         .map(|known| (known.id, shared.empty_beside(known.id)));
     let mut all = Loading(empty.collect());

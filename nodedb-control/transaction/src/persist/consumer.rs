@@ -13,6 +13,7 @@ use nodedb_bridge::plan::{RowWrite, Source};
 use nodedb_types::row::{self, RowView};
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState, Value};
 
+use super::parts::ROWS_AT_A_TIME;
 use super::store;
 use crate::catalog::consumer::{COLUMNS, Position};
 use crate::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
@@ -278,9 +279,12 @@ pub fn letter_part_key(consumer: CollectionId, number: u32) -> Value {
 /// The most dead letters that are deleted together with their consumer.
 const DROPPED_LETTERS_MAX: u64 = 100_000;
 
-/// Reads the keys of all rows that a consumer has in `sys.dead_letters`. Fails with 55000 if they are too many to delete in
-/// one transaction.
-pub async fn letter_keys(worker: &Worker, consumer: CollectionId) -> Result<Vec<Value>> {
+/// Reads the keys of a consumer's rows in `sys.dead_letters`: at most `limit` letters, and as many parts.
+async fn some_letter_keys(
+    worker: &Worker,
+    consumer: CollectionId,
+    limit: u64,
+) -> Result<Vec<Value>> {
     let mut keys = Vec::new();
     for (low, high) in [
         (
@@ -294,18 +298,28 @@ pub async fn letter_keys(worker: &Worker, consumer: CollectionId) -> Result<Vec<
     ] {
         let (low, high) = (Bound::Included(low), Bound::Included(high));
         let range = Source::Keys(ordered::Op::Range { low, high });
-        keys.extend(
-            store::read(
-                worker,
-                DEAD_LETTERS,
-                Some(range),
-                1,
-                Some(DROPPED_LETTERS_MAX + 1),
-            )
-            .await?
-            .concat(),
-        );
+        let rows = store::read(worker, DEAD_LETTERS, Some(range), 1, Some(limit)).await?;
+        keys.extend(rows.concat());
     }
+    Ok(keys)
+}
+
+/// Deletes all dead letters of a consumer that will never run again, outside of a transaction.
+pub async fn delete_letters(worker: &Worker, consumer: CollectionId) -> Result<()> {
+    loop {
+        let keys = some_letter_keys(worker, consumer, ROWS_AT_A_TIME as u64 / 2).await?;
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let writes = keys.iter().map(store::row_delete).collect::<Result<_>>()?;
+        store::write(worker, DEAD_LETTERS, writes).await?;
+    }
+}
+
+/// Reads the keys of all rows that a consumer has in `sys.dead_letters`. Fails with 55000 if they are too many to delete in
+/// one transaction.
+pub async fn letter_keys(worker: &Worker, consumer: CollectionId) -> Result<Vec<Value>> {
+    let keys = some_letter_keys(worker, consumer, DROPPED_LETTERS_MAX + 1).await?;
     if keys.len() as u64 > DROPPED_LETTERS_MAX {
         let message =
             format!("consumer {consumer} has more than {DROPPED_LETTERS_MAX} dead letters");

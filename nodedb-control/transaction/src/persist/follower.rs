@@ -16,6 +16,7 @@ use super::{boot, consumer, sequence};
 use crate::catalog::{self, Snapshot, system};
 use crate::node::cluster::{Cluster, Role};
 use crate::node::consumers::LogSamples;
+use crate::node::groups::Location;
 use crate::node::{Node, Worker};
 
 /// How often the clock moves without a reader. Row versions that it has not passed stay in memory.
@@ -125,7 +126,14 @@ async fn read_catalogs(
         }
         catalog.succeeding(before).with_filled(&new, closed)
     });
-    node.sessions.end_revoked(&node.catalogs.shared());
+    let shared = node.catalogs.shared();
+    node.sessions.end_revoked(&shared);
+    if shared.directory().has_groups() {
+        // Another group may soon write a database that a split has closed (G2).
+        node.sessions.end_those(|session| {
+            session.origin.client.is_some() && node.locate(session.database) != Location::Here
+        });
+    }
     Ok(())
 }
 

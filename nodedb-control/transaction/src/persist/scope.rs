@@ -10,7 +10,7 @@ use nodedb_bridge::plan::Source;
 use nodedb_types::{CollectionId, DatabaseId, NamespaceId, Result, Value};
 
 use super::store;
-use crate::catalog::{database, system};
+use crate::catalog::{database, directory, system};
 use crate::node::Worker;
 use crate::node::cluster::{CatalogRows, RowOwner};
 
@@ -96,9 +96,9 @@ fn database_of(rows: &CatalogRows, id: CollectionId, key: i64) -> Option<Databas
     }
 }
 
-/// Whether this row is an entry of the list of databases.
+/// Whether this row is an entry of the list of databases, or of the directory.
 fn is_database(id: CollectionId, key: i64) -> bool {
-    id == system::NAMESPACES && key as u32 == NamespaceId::DATABASE.0
+    id == system::NAMESPACES && (key as u32 == NamespaceId::DATABASE.0 || directory::is_entry(key))
 }
 
 /// Updates `rows`, a follower's overview of the catalog rows, and returns the part of the catalog that must be read again.

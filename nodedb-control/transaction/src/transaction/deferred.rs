@@ -111,6 +111,8 @@ pub struct Deferred {
     /// The folders in a tablespace that it writes or names. They are held until it is dropped, which is after its commit has
     /// published the catalog.
     pub folders: RefCell<Vec<crate::node::ledger::Hold>>,
+    /// What it has done to the directory of groups. Its holds last at most until it is dropped.
+    pub directory: crate::node::groups::versions::DirectoryWork,
 }
 
 impl Deferred {

@@ -257,6 +257,8 @@ fn object(change: &Change, before: &Snapshot) -> Option<String> {
         | Change::ChangeStream(_)
         | Change::MakeHidden(_)
         | Change::MakeHiddenIndex(_)
+        | Change::PutEntry(_)
+        | Change::DropEntry(_)
         | Change::DropHidden(_) => return None,
     })
 }

@@ -73,12 +73,18 @@ impl BackgroundJob for SlotUpkeep {
             let mut marks = std::mem::take(&mut self.marks);
             for catalog in node.catalogs.all() {
                 let (worker, now) = (context.worker.with_catalog(catalog.clone()), catalog.load());
+                // The slots of a closed database keep their history.
+                let is_open = node.runs_jobs_of(catalog.database);
                 for slot in now.all_slots() {
                     let mut own = marks.remove(&slot.id).unwrap_or_default();
-                    outcome = outcome.and(tend(&worker, slot, &mut own).await);
+                    if is_open {
+                        outcome = outcome.and(tend(&worker, slot, &mut own).await);
+                    }
                     self.marks.insert(slot.id, own);
                 }
-                outcome = outcome.and(end_events(&worker).await);
+                if is_open {
+                    outcome = outcome.and(end_events(&worker).await);
+                }
             }
             outcome
         })

@@ -92,9 +92,10 @@ fn has_ended(slot: &Slot, claim: &SlotGuard) -> bool {
     slot.needs_session() && !claim.was_held
 }
 
-/// Finds a claimed slot. Fails with 42704 if there is none.
+/// Finds a claimed slot. Fails with 42704 if there is none, or if another group may have taken its database (G2).
 fn require(node: &Node, name: &str, claim: &SlotGuard) -> Result<(Arc<Published>, Arc<Slot>)> {
-    let found = find(node, name).filter(|(_, slot)| !has_ended(slot, claim));
+    let found = find(node, name)
+        .filter(|(own, slot)| node.runs_jobs_of(own.database) && !has_ended(slot, claim));
     found.ok_or_else(|| {
         let message = format!("replication slot \"{name}\" does not exist");
         Failure::new(SqlState::UndefinedObject, message)

@@ -73,10 +73,15 @@ impl BackgroundJob for Subscribers {
         Box::pin(async move {
             let (node, mut known) = (&context.worker.node, Vec::new());
             for published in node.catalogs.all() {
+                // A closed database keeps the states that the start has loaded.
+                let is_open = node.runs_jobs_of(published.database);
                 for own in published.load().all_subscriptions() {
                     known.push(own.id);
                     let status = node.sessions.subscriptions.of(own.id);
-                    if !own.options.is_enabled || status.has_task.swap(true, Ordering::SeqCst) {
+                    if !is_open
+                        || !own.options.is_enabled
+                        || status.has_task.swap(true, Ordering::SeqCst)
+                    {
                         continue;
                     }
                     let task = Task {

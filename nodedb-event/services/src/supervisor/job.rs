@@ -127,7 +127,8 @@ fn start_missing(context: &JobContext, tasks: u16, wakes: bool) -> Result<()> {
         .zip(catalogs)
         .filter(|(definition, _)| definition.kind.has_task())
     {
-        if (node.sessions.consumers.held).holds(definition.kind, definition.id) {
+        let is_held = (node.sessions.consumers.held).holds(definition.kind, definition.id);
+        if is_held || !node.runs_jobs_of(catalog.database) {
             continue;
         }
         let context = &context.with_catalog(catalog);

@@ -32,6 +32,7 @@ type Owners = BTreeMap<DatabaseId, BTreeMap<CollectionId, Arc<Collection>>>;
 
 fn owners(node: &Node) -> Owners {
     let mut all = Owners::new();
+    // Also the closed databases, whose rows must stay.
     for published in node.catalogs.all() {
         let (own, catalog) = (all.entry(published.database).or_default(), published.load());
         for table in catalog

@@ -56,7 +56,7 @@ impl BackgroundJob for Subscriptions {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let (node, mut known) = (&context.worker.node, Vec::new());
-            for published in node.catalogs.all() {
+            for published in node.open_catalogs() {
                 for (_, own) in published.load().all_subscribed() {
                     known.push(own.id);
                     let was_running = || {

@@ -393,14 +393,20 @@ async fn drop_slot(
     )))
 }
 
-/// Called before any statement deletes a subscription. Fails with 55006 if its slot would stay and fill the publisher's
-/// disk. Fails with 23503 if it has left rows that violate a foreign key on which a property graph relies from now on.
-pub(super) async fn check_deletion(ddl: &DdlContext, own: &Subscription) -> Result<()> {
+/// Fails with 55006 if the subscription has a slot, which would stay after a deletion and fill the publisher's disk.
+pub(crate) fn check_has_no_slot(own: &Subscription) -> Result<()> {
     if own.options.slot.is_some() {
         let message = format!("subscription \"{}\" has a replication slot", own.name);
         let failure = Failure::new(SqlState::ObjectInUse, message);
         return Err(failure.with_hint("Run DROP SUBSCRIPTION first."));
     }
+    Ok(())
+}
+
+/// Called before any statement deletes a subscription. Fails as [`check_has_no_slot`] does, and with 23503 if it has left
+/// rows that violate a foreign key on which a property graph relies from now on.
+pub(super) async fn check_deletion(ddl: &DdlContext, own: &Subscription) -> Result<()> {
+    check_has_no_slot(own)?;
     // It waits for the task's commit, and keeps a later one from adding a row.
     write(ddl, std::iter::once(stored::delete(own.id, VERSION))).await?;
     let catalog = ddl.catalog();

@@ -29,12 +29,12 @@ use nodedb_files::text::{Notation, TextFormat, names};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::principal::Principal;
-use nodedb_transaction::random::random;
 use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::role::{Right, Role};
 use nodedb_types::{Failure, Result, RoleId, SqlState};
 use serde_json::{Value as Json, json};
 
+use super::groups::rule::{group_of_id, random_id};
 use super::routes::Segment;
 use super::url::parameters;
 use super::{Server, failed, hex, problem, received, trace};
@@ -311,7 +311,7 @@ async fn receive(
         }
     }
     Ok(Upload {
-        id: hex(&random::<16>()?),
+        id: hex(&random_id(&server.node)?),
         name,
         slot,
         preview: file.preview().await?,
@@ -371,6 +371,12 @@ pub(super) async fn import(
         return failed(&Failure::unsupported(
             "an import with a Transaction or an Idempotency-Key",
         ));
+    }
+    let is_elsewhere = group_of_id(&id).is_some_and(|group| group != server.node.group());
+    if is_elsewhere && server.node.has_groups() {
+        let failure = Failure::unsupported("importing an upload of another Raft group")
+            .with_hint("Send the same Database header with the upload and with its import.");
+        return failed(&failure);
     }
     let Some(upload) = server.uploads.find(&id, &principal.role) else {
         return unknown();

@@ -29,6 +29,7 @@ use serde_json::json;
 use super::address::Address;
 use crate::buffers::Counted;
 use crate::http::authenticate::{How, RUN_AS_HEADER};
+use crate::http::groups::rule::{link_prefix, split_link};
 use crate::http::{DATABASE_HEADER, Server, failed, problem, received};
 use crate::shared::Listening;
 
@@ -120,7 +121,8 @@ pub(in crate::http) async fn open(
     let Some(link) = link.filter(|_| is_read) else {
         return next.run(request).await;
     };
-    let content = server.links.decrypt(link, server.links.now_seconds());
+    let decrypt = |(_, link)| server.links.decrypt(link, server.links.now_seconds());
+    let content = split_link(link).and_then(decrypt);
     if content.and_then(|own| restore(own, &mut request)).is_none() {
         let message = "the link is invalid or has expired";
         let failure = Failure::new(SqlState::InvalidAuthorization, message)
@@ -185,10 +187,14 @@ pub(in crate::http) async fn create(
         address: String::new(),
     };
     let expires_in_ms = (content.expires_seconds - now_seconds - 1) * 1000;
+    let group = link_prefix(&server.node);
     let links = wanted.values.into_iter().map(|address| {
         Address::parse(&address)?;
         content.address = address;
-        Ok(format!("{PREFIX}{}", server.links.encrypt(&content)?))
+        Ok(format!(
+            "{PREFIX}{group}{}",
+            server.links.encrypt(&content)?
+        ))
     });
     let body = links.collect::<Result<Vec<String>>>().and_then(|links| {
         let text = format!(

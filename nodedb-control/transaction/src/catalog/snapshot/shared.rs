@@ -1,4 +1,4 @@
-//! The part of the catalog that all databases of a node share: the roles, and the list of databases.
+//! The part of the catalog that all databases of a node share: the roles, the list of databases, and the directory.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use nodedb_types::role::{Membership, OWNER, Right, Role};
 use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState};
 
 use super::Snapshot;
+use crate::catalog::directory::{Directory, Entry, Key};
 
 /// The id of the predefined role `pg_run_redis_scripts`. Its members may run Lua scripts over the Redis protocol.
 pub const RUN_REDIS_SCRIPTS: RoleId = RoleId(9001);
@@ -36,6 +37,7 @@ pub(super) struct Shared {
     roles: BTreeMap<Arc<str>, Arc<Role>>,
     role_names: HashMap<RoleId, Arc<str>>,
     databases: BTreeMap<DatabaseId, Arc<Database>>,
+    directory: Arc<Directory>,
 }
 
 impl Default for Shared {
@@ -61,6 +63,7 @@ impl Default for Shared {
             databases: Database::built_in()
                 .map(|known| (known.id, Arc::new(known)))
                 .into(),
+            directory: Arc::default(),
         }
     }
 }
@@ -203,8 +206,33 @@ impl Snapshot {
             })
     }
 
+    /// Returns the databases of the cluster, whichever group has them.
     pub fn all_databases(&self) -> impl Iterator<Item = &Arc<Database>> {
+        let all = self.stored_databases();
+        all.filter(|own| !self.directory().placement(own.id).state.is_hidden())
+    }
+
+    /// Like [`Snapshot::all_databases`], with those that this group is creating or deleting for group 0.
+    pub fn stored_databases(&self) -> impl Iterator<Item = &Arc<Database>> {
         self.shared.databases.values()
+    }
+
+    pub fn directory(&self) -> &Directory {
+        &self.shared.directory
+    }
+
+    #[must_use]
+    pub fn with_entry(self, entry: Entry) -> Snapshot {
+        let mut next = self.next();
+        Arc::make_mut(&mut Arc::make_mut(&mut next.shared).directory).put(entry);
+        next
+    }
+
+    #[must_use]
+    pub fn without_entry(self, key: Key) -> Snapshot {
+        let mut next = self.next();
+        Arc::make_mut(&mut Arc::make_mut(&mut next.shared).directory).remove(key);
+        next
     }
 
     #[must_use]

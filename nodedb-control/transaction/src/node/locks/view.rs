@@ -60,6 +60,19 @@ pub fn waiting(node: &Node) -> HashMap<SessionId, &'static str> {
         .collect()
 }
 
+/// Returns the other sessions that hold or await a lock for which this session waits.
+pub fn rivals(node: &Node, session: SessionId) -> Vec<SessionId> {
+    let all = node.relations.requests();
+    let awaited = all
+        .iter()
+        .filter(|own| own.session == session && !own.is_granted);
+    let targets = Vec::from_iter(awaited.map(|own| own.target));
+    let others = all
+        .iter()
+        .filter(|own| own.session != session && targets.contains(&own.target));
+    others.map(|own| own.session).collect()
+}
+
 /// Returns the process ids of the sessions that block the given session. A session blocks it by holding a conflicting lock.
 /// A session that waits for an exclusive lock also blocks requests for the same lock in shared mode.
 pub(in crate::node) fn blockers(node: &Node, process_id: i32) -> Vec<i32> {

@@ -70,7 +70,7 @@ impl BackgroundJob for Peers {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let (node, mut known) = (&context.worker.node, Vec::new());
-            for published in node.catalogs.all() {
+            for published in node.open_catalogs() {
                 let catalog = published.load();
                 known.extend(catalog.all_peers().map(|own| own.id));
                 for running in

@@ -1,0 +1,1 @@
+"""A cluster of several Raft groups, as real processes."""
