@@ -59,7 +59,7 @@ struct Link {
 #[derive(Default)]
 pub struct Links(Mutex<BTreeMap<Incarnation, Vec<Link>>>);
 
-fn away(route: &Route, why: &io::Error) -> Failure {
+fn no_answer(route: &Route, why: &io::Error) -> Failure {
     let message = format!("group {} does not answer", route.group.group);
     Failure::new(SqlState::CannotConnectNow, message).with_detail(format!(
         "The last attempt to reach its leader has failed: {why}."
@@ -154,7 +154,7 @@ impl Links {
         }
         let all = addresses(shared, route);
         if all.is_empty() {
-            return Err(away(route, &io::Error::other("it has no nodes")));
+            return Err(no_answer(route, &io::Error::other("it has no nodes")));
         }
         loop {
             let probes = all
@@ -162,7 +162,7 @@ impl Links {
                 .map(|at| Box::pin(probe(shared, group, at.clone())));
             match select_ok(Vec::from_iter(probes)).await {
                 Ok((link, _)) => return Ok(link),
-                Err(why) if began.elapsed() >= SEARCH_MAX => return Err(away(route, &why)),
+                Err(why) if began.elapsed() >= SEARCH_MAX => return Err(no_answer(route, &why)),
                 Err(_) => {}
             }
             // reason: an election takes a while.
@@ -188,7 +188,7 @@ impl Links {
                     return Ok(answer.0.into());
                 }
                 Ok(Response::Retry(_)) if began.elapsed() < SEARCH_MAX => {}
-                Ok(other) => return Err(away(route, &other.unexpected())),
+                Ok(other) => return Err(no_answer(route, &other.unexpected())),
                 Err(error) => {
                     let message = format!(
                         "the connection to group {} was lost, so the outcome is unknown",
@@ -223,11 +223,11 @@ pub async fn members(shared: &Shared, route: &Route) -> Result<Vec<Member>> {
         }));
     }
     if asked.is_empty() {
-        return Err(away(route, &io::Error::other("it has no nodes")));
+        return Err(no_answer(route, &io::Error::other("it has no nodes")));
     }
     match select_ok(asked).await {
         Ok((members, _)) => Ok(members),
-        Err(why) => Err(away(route, &why)),
+        Err(why) => Err(no_answer(route, &why)),
     }
 }
 

@@ -21,7 +21,7 @@ use futures::stream::FuturesUnordered;
 
 use crate::identity::{GroupId, Incarnation, fingerprint};
 use crate::keyring::Tls;
-use crate::shared::{Shared, not_of};
+use crate::shared::{ListedGroup, ListedNode, Shared, not_of};
 use crate::types::NodeId;
 use crate::version::Generation;
 use crate::wire::{self, CONNECT_MAX, Foreign, Member, Purpose, Request, Response, Stream, within};
@@ -35,22 +35,6 @@ const COMMIT_MAX: Duration = Duration::from_secs(5);
 /// How long a rotation waits for the directory to show a recent change of a group's members, and the pause between two looks.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(4);
 const REPORT_POLL: Duration = Duration::from_millis(200);
-
-/// A Raft group as the directory lists it.
-pub struct ListedGroup {
-    pub group: Incarnation,
-    pub nodes: Vec<ListedNode>,
-}
-
-/// A node as the directory lists it.
-pub struct ListedNode {
-    pub id: NodeId,
-    /// The address at which it listens for other nodes.
-    pub address: String,
-    pub is_voter: bool,
-    /// The newest generation of keys that it has confirmed, with the fingerprint of that certificate.
-    pub certificate: Option<(Generation, String)>,
-}
 
 impl ListedNode {
     fn key_generation(&self) -> Option<Generation> {

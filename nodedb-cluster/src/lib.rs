@@ -56,9 +56,8 @@ pub use self::raft_log::LogTail;
 pub use departure::{Departure, Origin};
 pub use groups::Route;
 pub use identity::{GroupId, Incarnation};
-pub use key_delivery::{ListedGroup, ListedNode};
 pub use node::{Cluster, ClusterConfig, Handle, Relayed};
-pub use shared::{Admission, Applicant, Event, Host};
+pub use shared::{Admission, Applicant, Event, Host, ListedGroup, ListedNode};
 pub use snapshot::{Install, SnapshotFiles};
 pub use wire::{ClientAddresses, FilePiece, Foreign, Rotation};
 

@@ -213,6 +213,8 @@ async fn poll(shared: Arc<Shared>, node: NodeId) {
                     match error.kind() {
                         // This node has been told to stop.
                         ErrorKind::PermissionDenied if error.raw_os_error().is_none() => {}
+                        // It has restarted in the new group of a split.
+                        _ if shared.leaving().contains(&node) => {}
                         ErrorKind::UnexpectedEof => {
                             tracing::warn!(node, "a node has closed its connection")
                         }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use openraft::ChangeMembers;
 
 use crate::identity::Identity;
-use crate::key_delivery::{self, ListedGroup, OFFERS_MAX};
+use crate::key_delivery::{self, OFFERS_MAX};
 use crate::keyring::{self, Credential, Trust};
-use crate::shared::Shared;
+use crate::shared::{ListedGroup, Shared};
 use crate::types::{Members, NodeId, lock};
 use crate::version::{Generation, KEY_ROTATION, NodeRecord};
 use crate::wire::{Foreign, Response, Rotation};

@@ -44,6 +44,7 @@ TRIALS = [
     (rights.before_login, 0, 1),
     (rights.tools, 0, 1),
     (shares.shares, 0, 1),
+    (shares.relay_cost, 0, 1),
 ]
 
 sys.exit(run_trials("groups", TRIALS, argument_parser(__doc__, TRIALS).parse_args(), Trial))

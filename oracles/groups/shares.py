@@ -1,5 +1,6 @@
 """How the work of a fixed number of transactions is divided among groups of one node."""
 
+import functools
 import re
 import subprocess
 import time
@@ -10,6 +11,7 @@ DATABASES = 12
 # The CPU time of the busiest node with so many groups, relative to one group.
 SHARES_MAX = {2: 0.6, 4: 0.35}
 IDLE_S = 5
+TABLE = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT generate_series(1, 100), 0"
 TRANSFER = "BEGIN; UPDATE t SET n = n - 1 WHERE id = {}; UPDATE t SET n = n + 1 WHERE id = {}; COMMIT"
 
 
@@ -28,6 +30,12 @@ def measured(nodes, work):
     return [node.cpu_seconds() - earlier for node, earlier in zip(nodes, before, strict=True)], rate
 
 
+def transfer(trial, sessions, rounds):
+    for _ in range(rounds):
+        for session in sessions:
+            session.execute(TRANSFER.format(*trial.random.sample(range(1, 101), 2)))
+
+
 def run_load(trial, nodes, rounds):
     """Places the databases automatically, runs the transactions in them, and drops them."""
     names = [f"tenant{number}" for number in range(DATABASES)]
@@ -36,19 +44,26 @@ def run_load(trial, nodes, rounds):
     same(sorted(group for _, group in placed), sorted(list(range(len(nodes))) * (DATABASES // len(nodes))))
     sessions = [trial.connect(nodes[group].url(name)) for name, group in placed]
     for session in sessions:
-        session.execute("CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT generate_series(1, 100), 0")
-
-    def transfers():
-        for _ in range(rounds):
-            for session in sessions:
-                session.execute(TRANSFER.format(*trial.random.sample(range(1, 101), 2)))
-
+        session.execute(TABLE)
+    transfers = functools.partial(transfer, trial, sessions, rounds)
     idle, loaded = measured(nodes, lambda: time.sleep(IDLE_S)), measured(nodes, transfers)
     for session in sessions:
         same(session.execute("SELECT sum(n), count(*) FROM t").fetchone(), (0, 100))
         session.close()
     trial.sql(nodes[0], "nodedb", *(f"DROP DATABASE {name}" for name in names))
     return max(loaded[0]), idle[1], loaded[1]
+
+
+def relay_cost(trial):
+    """Measures the CPU time of a transaction in the node that relays it, and in the one that runs it."""
+    nodes, count, notes = trial.cluster([1, 1]), 1000 if trial.options.short else 20_000, []
+    trial.sql(nodes[0], "nodedb", "CREATE DATABASE d WITH raft_group = 1")
+    trial.sql(nodes[1], "d", TABLE)
+    for way, node in [("direct", nodes[1]), ("relayed", nodes[0])] * 3:
+        session = trial.connect(node.url("d"))
+        seconds, _ = measured(nodes, functools.partial(transfer, trial, [session], count))
+        notes.append(f"{way} {seconds[0] / count * 1e6:.0f} + {seconds[1] / count * 1e6:.0f} µs")
+    return "; ".join(notes)
 
 
 def shares(trial):

@@ -21,7 +21,6 @@ use tokio::sync::{Notify, oneshot, watch};
 use crate::ancestry::{Ancestry, OUTDATED};
 use crate::departure::Departure;
 use crate::identity::{GroupId, Incarnation};
-use crate::key_delivery::ListedGroup;
 use crate::keyring::{Credential, Trust};
 use crate::lag::Backlog;
 use crate::link::Checked;
@@ -76,6 +75,22 @@ pub enum Event {
     Adopted,
     /// The node must stop, because it was removed from the cluster or its Raft log has failed.
     Failed(Failure),
+}
+
+/// A Raft group as the directory lists it.
+pub struct ListedGroup {
+    pub group: Incarnation,
+    pub nodes: Vec<ListedNode>,
+}
+
+/// A node as the directory lists it.
+pub struct ListedNode {
+    pub id: NodeId,
+    /// The address at which it listens for other nodes.
+    pub address: String,
+    pub is_voter: bool,
+    /// The newest generation of keys that it has confirmed, with the fingerprint of that certificate.
+    pub certificate: Option<(Generation, String)>,
 }
 
 /// The Raft thread's interface to the server. No call may block.

@@ -16,7 +16,7 @@ use nodedb_transaction::catalog::directory::{Entry, GroupId, Key, Placement, Sta
 use nodedb_transaction::catalog::object::Object;
 use nodedb_transaction::node::groups::messages::{Removal, Row};
 use nodedb_transaction::node::groups::versions::Held;
-use nodedb_transaction::node::groups::{Message, away, unknown};
+use nodedb_transaction::node::groups::{Message, no_answer, unknown};
 use nodedb_types::database::Database;
 use nodedb_types::{DatabaseId, Failure, Result, SqlState};
 
@@ -130,7 +130,7 @@ pub(super) async fn create(
     ask(ddl, (group, new.id), message, stop).await?;
     // The group may have been removed or replaced meanwhile.
     if before.is_none() || generation(directory::lock(ddl, stop).await?) != before {
-        return Err(away(group));
+        return Err(no_answer(group));
     }
     let state = State::Elsewhere;
     directory::put(ddl, Entry::Placement(new.id, Placement { group, state })).await
@@ -141,7 +141,7 @@ async fn lock_held(ddl: &DdlContext, id: DatabaseId, stop: &mut Stop) -> Result<
     let catalog = directory::lock(ddl, stop).await?;
     match &catalog.directory().head {
         Some(head) if head.holds.databases.contains(&id.0) => Ok(catalog),
-        _ => Err(away(0)),
+        _ => Err(no_answer(0)),
     }
 }
 
@@ -222,7 +222,7 @@ pub async fn vacate_here(
     stop: &mut Stop,
 ) -> Result<()> {
     let (node, catalog) = (&ddl.worker().node, ddl.worker().node.catalogs.shared());
-    let database = catalog.database_by_id(id).ok_or_else(|| away(0))?;
+    let database = catalog.database_by_id(id).ok_or_else(|| no_answer(0))?;
     let check = |placement: Placement| match placement.state {
         State::Open | State::Vacated => Ok(true),
         // This group was restored from a backup that is older than the database.

@@ -151,7 +151,7 @@ pub async fn note_nodes(
 ) -> Result<()> {
     let mut group = find(&*lock(ddl, stop).await?, id)?;
     if group.generation != generation {
-        return Err(Answer::Expelled.unexpected());
+        return Err(Answer::NotMember.unexpected());
     }
     (group.nodes, group.is_started) = (nodes, true);
     put(ddl, Entry::Group(group)).await

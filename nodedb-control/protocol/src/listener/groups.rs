@@ -14,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use nodedb_bridge::replica::NodeInfo;
 use nodedb_transaction::catalog::directory::GroupId;
 use nodedb_transaction::node::Node;
-use nodedb_transaction::node::groups::{Location, Route, away};
+use nodedb_transaction::node::groups::{Location, Route, no_answer};
 use nodedb_transaction::random::random;
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -176,7 +176,7 @@ pub(super) async fn open(
     };
     // reason: a group without a majority has no leader for any length of time.
     let opened = timeout_at(deadline, opened).await;
-    opened.ok().flatten().ok_or_else(|| away(group))
+    opened.ok().flatten().ok_or_else(|| no_answer(group))
 }
 
 async fn introduce(

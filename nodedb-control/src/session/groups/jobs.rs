@@ -17,7 +17,7 @@ use nodedb_transaction::background::{BackgroundJob, JobContext};
 use nodedb_transaction::catalog::consumer;
 use nodedb_transaction::catalog::directory::{Group, GroupId, Holds};
 use nodedb_transaction::node::groups::messages::{DirectoryCopy, Row};
-use nodedb_transaction::node::groups::{Answer, Message, Route, away, versions};
+use nodedb_transaction::node::groups::{Answer, Message, Route, no_answer, versions};
 use nodedb_transaction::node::{Node, Worker, monitor};
 use nodedb_transaction::persist::{self, directory::pass_ids};
 use nodedb_types::{CommitTs, Failure, Result, RoleId};
@@ -93,7 +93,7 @@ impl BackgroundJob for DirectoryUpkeep {
             let first_run = *self.first_run.get_or_insert_with(Instant::now);
             let mut work = Box::pin(async {
                 match node.group() {
-                    0 if node.has_directory() => tend(worker).await,
+                    0 if node.has_directory() => maintain(worker).await,
                     0 => recover(worker, first_run).await,
                     _ => self.follow(worker).await,
                 }
@@ -122,7 +122,7 @@ impl DirectoryUpkeep {
             let poll = Message::Poll(node.nodes_of(node.group()), health);
             let (all, copy) = match node.ask(0, &poll).await {
                 Ok(Answer::Polled(all, copy)) => (all, copy),
-                Ok(Answer::Expelled) => return retire(worker).await,
+                Ok(Answer::NotMember) => return retire(worker).await,
                 Ok(other) => return Err(other.unexpected()),
                 Err(failure) => {
                     self.note_cut_off(worker, &failure);
@@ -209,7 +209,7 @@ async fn retire(worker: &Rc<Worker>) -> Result<()> {
 }
 
 /// One round of the leader of group 0.
-async fn tend(worker: &Rc<Worker>) -> Result<()> {
+async fn maintain(worker: &Rc<Worker>) -> Result<()> {
     let node = &worker.node;
     let (version, all) = (versions::newest(node)?, &node.groups.versions);
     let (directory, others) = (
@@ -240,7 +240,7 @@ async fn tend(worker: &Rc<Worker>) -> Result<()> {
     let message = Message::Addresses(own);
     let mut answers = FuturesUnordered::from_iter(silent.map(|id| node.ask(id, &message)));
     while let Some(answer) = answers.next().await {
-        if matches!(answer, Ok(Answer::Expelled)) {
+        if matches!(answer, Ok(Answer::NotMember)) {
             return retire(worker).await;
         }
     }
@@ -264,7 +264,7 @@ async fn newest_copy(node: &Node, first_run: Instant) -> Result<Option<Directory
     // This node's data may know none of the present groups.
     match node.ask_at(Route::to_seeds(), &Message::Copy).await {
         Ok(Answer::Polled(_, Some(copy))) => known.extend(copy.groups),
-        Ok(Answer::Expelled) => return Ok(None),
+        Ok(Answer::NotMember) => return Ok(None),
         _ => {}
     }
     let (mut asked, mut copies) = (Vec::new(), Vec::new());
@@ -285,13 +285,13 @@ async fn newest_copy(node: &Node, first_run: Instant) -> Result<Option<Directory
                 known.extend(copy.groups.iter().cloned());
                 copies.push((group.id, *copy));
             }
-            Ok(Answer::Expelled) => return Ok(None),
+            Ok(Answer::NotMember) => return Ok(None),
             _ => {}
         }
     }
     copies.sort_by_key(|(_, copy)| copy.version);
     let Some((_, mut newest)) = copies.last().cloned() else {
-        return Err(away(asked.first().map_or(1, |(id, _)| *id)));
+        return Err(no_answer(asked.first().map_or(1, |(id, _)| *id)));
     };
     if has_later_directory(node, &newest) {
         newest = versions::copy_of(&node.catalogs.shared(), None)?;
@@ -300,7 +300,7 @@ async fn newest_copy(node: &Node, first_run: Instant) -> Result<Option<Directory
     if let Some(missing) = started.find(|own| copies.iter().all(|(id, _)| *id != own.id))
         && first_run.elapsed() < RECOVERY_WAIT
     {
-        return Err(away(missing.id));
+        return Err(no_answer(missing.id));
     }
     if node.clock.next().0 <= newest.version {
         let message = "the clock of this node is behind the newest version of the directory";

@@ -23,7 +23,9 @@ use nodedb_transaction::catalog::directory::{GroupId, GroupNode, State};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::groups::messages::Row;
-use nodedb_transaction::node::groups::{Answer, Health, Message, Sender, away, unknown, versions};
+use nodedb_transaction::node::groups::{
+    Answer, Health, Message, Sender, no_answer, unknown, versions,
+};
 use nodedb_transaction::node::principal::Principal;
 use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState};
 
@@ -117,8 +119,8 @@ pub fn answer(
             let can_tell = node.has_directory();
             return Some(
                 can_tell
-                    .then_some(Answer::Expelled)
-                    .ok_or_else(|| away(node.group())),
+                    .then_some(Answer::NotMember)
+                    .ok_or_else(|| no_answer(node.group())),
             );
         }
         Some(dispatch(&worker, sender, message).await)
@@ -129,7 +131,7 @@ async fn dispatch(worker: &Rc<Worker>, sender: Sender, message: Message) -> Resu
     let node = &worker.node;
     match message {
         Message::Addresses(group) => node.groups.note_group_zero(group),
-        _ if !node.has_directory() => return Err(away(node.group())),
+        _ if !node.has_directory() => return Err(no_answer(node.group())),
         Message::Copy => {
             let copy = versions::copy_of(&node.catalogs.shared(), None)?;
             return Ok(Answer::Polled(Vec::new(), Some(Box::new(copy))));
@@ -163,7 +165,7 @@ async fn dispatch(worker: &Rc<Worker>, sender: Sender, message: Message) -> Resu
         message if node.group() != 0 && sender == Sender::Command => {
             return node.ask(0, &message).await;
         }
-        _ if node.group() != 0 => return Err(away(0)),
+        _ if node.group() != 0 => return Err(no_answer(0)),
         message => return Box::pin(dispatch_in_group_zero(worker, sender, message)).await,
     }
     Ok(Answer::Done)

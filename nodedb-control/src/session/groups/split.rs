@@ -13,7 +13,7 @@ use nodedb_transaction::catalog::directory::{GroupId, GroupNode, State};
 use nodedb_transaction::catalog::split::{Outcome, Request, Reservation, Split, Stage};
 use nodedb_transaction::execute::vacuum::{self, Scope};
 use nodedb_transaction::node::groups::messages::SplitStatus;
-use nodedb_transaction::node::groups::{Answer, Message, Route, away};
+use nodedb_transaction::node::groups::{Answer, Message, Route, no_answer};
 use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::persist;
 use nodedb_types::{DatabaseId, Failure, Result, SqlState};
@@ -77,7 +77,7 @@ pub(super) fn status(node: &Node, id: u64) -> Answer {
 /// Answers [`Message::SplitOutcome`].
 ///
 /// A later split replaces the stored one only when the new group has opened its databases, or is removed. In the first case
-/// its nodes learn the outcome from their own log. In the second they are expelled.
+/// its nodes learn the outcome from their own log. In the second they are refused.
 pub(super) async fn outcome(worker: &Rc<Worker>, id: u64, is_ready: bool) -> Result<Answer> {
     let stage = || {
         latest(&worker.node)
@@ -119,7 +119,7 @@ pub async fn ask_outcome(node: &Node, source: Route, id: u64, is_ready: bool) ->
     let message = Message::SplitOutcome { id, is_ready };
     match node.ask_at(source, &message).await {
         Ok(Answer::Outcome(outcome)) => outcome,
-        Ok(Answer::Expelled) => Outcome::Cancelled,
+        Ok(Answer::NotMember) => Outcome::Cancelled,
         _ => Outcome::Pending,
     }
 }
@@ -232,7 +232,7 @@ impl SplitSteps {
             (Stage::Planned, None) => assign_group(worker, split, by).await,
             // The new group takes this copy of the directory along, so the copy must have it.
             (Stage::Planned, Some(group)) if !is_listed(node, group) => {
-                (!is_late).then_some(()).ok_or_else(|| away(0))
+                (!is_late).then_some(()).ok_or_else(|| no_answer(0))
             }
             (Stage::Planned, Some(group)) => {
                 node.check_replicas(&split.nodes, true)?;

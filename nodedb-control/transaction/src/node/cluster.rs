@@ -11,7 +11,7 @@ use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::{CollectionId, CommitTs, DataType, DatabaseId, Result, Value};
 use tokio::sync::watch;
 
-use super::groups::{Route, away};
+use super::groups::{Route, no_answer};
 use super::virtual_table::{batch_of, columns_of};
 use crate::catalog::directory::GroupId;
 
@@ -66,7 +66,7 @@ pub trait Raft: Send + Sync {
     /// Sends a request to the leader of a group, and returns its answer. Fails with 57P03 if the request was not delivered,
     /// and with 40003 if the answer was lost.
     fn ask_group(&self, route: Route, _request: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
-        Box::pin(std::future::ready(Err(away(route.group))))
+        Box::pin(std::future::ready(Err(no_answer(route.group))))
     }
 }
 

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use nodedb_bridge::replica::{Difference, NodeInfo};
 use nodedb_transaction::node::cluster::Raft;
 use nodedb_transaction::node::groups::splits::Splitter;
-use nodedb_transaction::node::groups::{Message, Route, away};
+use nodedb_transaction::node::groups::{Message, Route, no_answer};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
 /// A request on its way to the leader of a group.
@@ -115,7 +115,7 @@ impl Raft for Script {
             let message = Message::decode(&request)?;
             // The real clock decides when this one is sent, and a seed must replay.
             if matches!(message, Message::Addresses(_)) {
-                return Err(away(route.group));
+                return Err(no_answer(route.group));
             }
             let (reply, answered) = oneshot::channel();
             self.board().letters.push(Letter {

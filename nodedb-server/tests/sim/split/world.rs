@@ -18,7 +18,7 @@ use nodedb_transaction::catalog::split::{Outcome, Stage};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::cluster::{Cluster, Role};
 use nodedb_transaction::node::groups::splits::{Faults, Splitter};
-use nodedb_transaction::node::groups::{Answer, Location, Route, Sender, away};
+use nodedb_transaction::node::groups::{Answer, Location, Route, Sender, no_answer};
 use nodedb_transaction::persist::{self, boot, follower};
 use nodedb_types::{CollectionId, DatabaseId};
 
@@ -33,7 +33,7 @@ pub const DATABASES: [&str; 2] = ["kept", "moved"];
 
 const VOTERS: u64 = 2;
 /// The time that a step skips, so that jobs with a pause of a second run often.
-const SKIPPED_NS: u64 = 1_000_000;
+const SKIPPED_NS: u64 = 4_000_000;
 const STEPS_PER_SECOND: u64 = 1_000_000_000 / SKIPPED_NS;
 const STEPS_MAX: u64 = 400_000;
 
@@ -401,7 +401,7 @@ impl World {
         );
         let Some(leader) = self.leader(letter.to).filter(|_| !is_cut || reaches) else {
             // The sender may have stopped.
-            let _ = letter.reply.send(Err(away(letter.to)));
+            let _ = letter.reply.send(Err(no_answer(letter.to)));
             return;
         };
         let sender = Sender::Node {

@@ -103,7 +103,7 @@ pub enum Answer {
     /// The state of all groups, and the directory if the sender's is older.
     Polled(Vec<Health>, Option<Box<DirectoryCopy>>),
     /// The sender's group was removed or replaced.
-    Expelled,
+    NotMember,
     /// A statement is done. `CREATE TOKEN` has a token.
     Ran {
         notices: Vec<Report>,
@@ -289,7 +289,7 @@ impl Answer {
     /// The error for an answer that is not the one expected.
     pub fn unexpected(self) -> Failure {
         match self {
-            Answer::Expelled => {
+            Answer::NotMember => {
                 let message = "this group was removed from its cluster, or has been replaced";
                 Failure::new(SqlState::CannotConnectNow, message)
             }

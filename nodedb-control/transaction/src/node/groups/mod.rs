@@ -87,7 +87,7 @@ impl Groups {
 }
 
 /// The failure (57P03) of a statement that needs a group which does not answer.
-pub fn away(group: GroupId) -> Failure {
+pub fn no_answer(group: GroupId) -> Failure {
     let message = format!("group {group} does not answer");
     Failure::new(SqlState::CannotConnectNow, message)
         .with_hint("The view ndb_groups shows the state of each group.")

@@ -17,7 +17,7 @@ use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState};
 use tokio::sync::Notify;
 
 use super::messages::{DirectoryCopy, Health, Row};
-use super::{away, locked};
+use super::{locked, no_answer};
 use crate::catalog::Snapshot;
 use crate::catalog::directory::{GroupId, Holds};
 use crate::node::{Node, Worker};
@@ -106,7 +106,7 @@ pub fn newest(node: &Node) -> Result<Arc<Version>> {
     let mut source = locked(&node.groups.versions.source);
     let (catalog, mut holds) = (node.catalogs.shared(), Holds::default());
     if !node.cluster().is_some_and(|own| own.is_leading()) {
-        return Err(away(0));
+        return Err(no_answer(0));
     }
     for held in &source.held {
         match held {
@@ -241,7 +241,9 @@ impl DirectoryWork {
         locked(&node.groups.versions.source).held.push(held);
         self.holds.borrow_mut().push(Hold(node.clone(), held));
         let missing = wait_for(worker, groups).await;
-        missing.first().map_or(Ok(()), |group| Err(away(*group)))
+        missing
+            .first()
+            .map_or(Ok(()), |group| Err(no_answer(*group)))
     }
 
     /// Ends the holds of a transaction that is rolled back, and waits until the groups that answer know that.
