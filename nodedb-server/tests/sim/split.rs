@@ -156,7 +156,7 @@ fn jobs_for_a_closed_database_are_noticed() {
 
 #[test]
 fn deleting_at_the_cut_is_noticed() {
-    assert!(is_noticed(3, "has deleted", |faults| faults
+    assert!(is_noticed(4, "has deleted", |faults| faults
         .deletes_at_cut =
         true));
 }

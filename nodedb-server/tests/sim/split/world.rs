@@ -104,6 +104,8 @@ pub struct World {
     pub timeout_seconds: u32,
     pub faults_left: u32,
     fault_due: Option<u64>,
+    /// Whether a partition begins when the new group is founded, so that `done` races the cancellation.
+    races_the_timeout: bool,
     /// Until this step no request reaches the other group. With the flag they do, and their answers are lost.
     partition: (u64, bool),
 }
@@ -198,6 +200,7 @@ impl World {
             timeout_seconds: *random.pick(&[2, 4, 6, 8]),
             faults_left: 0,
             fault_due: None,
+            races_the_timeout: seed.is_multiple_of(2),
             partition: (0, false),
             random,
         };
@@ -423,6 +426,10 @@ impl World {
         if self.faults_left == 0 {
             return;
         }
+        if self.races_the_timeout && self.founded.is_some() {
+            self.races_the_timeout = false;
+            self.begin_partition(false);
+        }
         if self.fault_due.is_none() && self.random.below(if has_stepped { 3 } else { 5_000 }) == 0 {
             let delay_max = *self.random.pick(&[1, 30, 300]);
             self.fault_due = Some(self.steps + self.random.below(delay_max));
@@ -436,13 +443,15 @@ impl World {
             side @ 0..=1 => self.restart(self.logs[side as usize].leader.unwrap_or(any)),
             2 => self.restart(any),
             3 => (0..self.nodes.len()).for_each(|at| self.restart(at)),
-            kind => {
-                let steps = u64::from(self.timeout_seconds) * STEPS_PER_SECOND;
-                let until =
-                    self.steps + steps / 2 + self.random.below(steps + 2 * STEPS_PER_SECOND);
-                self.partition = (until, kind == 4);
-            }
+            kind => self.begin_partition(kind == 4),
         }
+    }
+
+    /// Cuts the sides off from each other for about as long as the timeout of the split.
+    fn begin_partition(&mut self, loses_only_answers: bool) {
+        let steps = u64::from(self.timeout_seconds) * STEPS_PER_SECOND;
+        let until = self.steps + steps / 2 + self.random.below(steps + 2 * STEPS_PER_SECOND);
+        self.partition = (until, loses_only_answers);
     }
 
     /// No leader serves what the other group has served, and none has deleted what it may have to serve again (G2, G5).
