@@ -75,9 +75,10 @@ async fn every_client_reaches_its_group_and_goes_on_after_a_leader_is_killed() {
     let folder = Folder::new("routing");
     let (first, mut owners) = two_groups(&folder).await;
 
+    let url = format!("ndb://{}/shop", first.native);
     // A client with a list of nodes connects again.
-    let url = format!("ndb://{0},{0}/shop", first.native);
-    let sdk = Client::connect(&url).await.expect("group 0 relays it");
+    let list = format!("ndb://{0},{0}/shop", first.native);
+    let sdk = Client::connect(&list).await.expect("group 0 relays it");
     let create = "CREATE TABLE t AS SELECT id, 1 AS n FROM generate_series(1, 100) id";
     sdk.execute(create, &[]).await.expect(create);
     let of_group_0 = sdk.connect_again(Some("nodedb")).await.expect("a client");
