@@ -178,6 +178,8 @@ async fn busy_peers_count_every_addition_and_show_whole_transactions() {
         )
     };
     let transfer = async |node: &Node| {
+        // The client then finds a cycle with a merge before that gives up.
+        node.run("SET deadlock_timeout = '20ms'").await;
         for round in 0..60 {
             node.run(&format!(
                 "BEGIN; {}; {}; COMMIT",

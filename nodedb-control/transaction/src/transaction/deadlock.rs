@@ -68,7 +68,12 @@ pub(super) async fn unless_in_cycle<T>(
             let victims = &context.worker.node.victims;
             let departed = victims.departed();
             // Rarely needed, so on the heap: many futures hold this one.
-            if let Some(cycle) = Box::pin(cycle(context, who, &mut shown)).await?
+            let found = Box::pin(cycle(context, who, &mut shown)).await?;
+            if (found.as_ref()).is_some_and(|cycle| victims.has_yielding(who, cycle)) {
+                pause = first;
+                continue;
+            }
+            if let Some(cycle) = found
                 && victims.enter(who, &cycle, departed)
             {
                 context.worker.database_counters().deadlocks.add(1);

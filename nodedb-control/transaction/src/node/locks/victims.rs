@@ -13,6 +13,17 @@ struct State {
     present: BTreeSet<TxnId>,
     /// The number of those that have.
     departed: u64,
+    /// See [`Victims::mark_yielding`].
+    yielding: BTreeSet<TxnId>,
+}
+
+/// Keeps the mark of [`Victims::mark_yielding`] until it is dropped.
+pub struct Yielding<'a>(&'a Victims, TxnId);
+
+impl Drop for Yielding<'_> {
+    fn drop(&mut self) {
+        self.0.lock().yielding.remove(&self.1);
+    }
 }
 
 impl Victims {
@@ -34,6 +45,19 @@ impl Victims {
     pub fn enter(&self, txn: TxnId, cycle: &BTreeSet<TxnId>, departed: u64) -> bool {
         let mut state = self.lock();
         state.departed == departed && state.present.is_disjoint(cycle) && state.present.insert(txn)
+    }
+
+    /// Marks a transaction that soon gives up each wait for a lock, and begins again. That breaks its cycles, so no other
+    /// member of them has to fail.
+    pub fn mark_yielding(&self, txn: TxnId) -> Yielding<'_> {
+        self.lock().yielding.insert(txn);
+        Yielding(self, txn)
+    }
+
+    /// Whether another member of the cycle than `txn` will break it by itself.
+    pub(crate) fn has_yielding(&self, txn: TxnId, cycle: &BTreeSet<TxnId>) -> bool {
+        let state = self.lock();
+        !state.yielding.contains(&txn) && !state.yielding.is_disjoint(cycle)
     }
 
     pub fn remove(&self, txn: TxnId) {

@@ -8,7 +8,7 @@
 //!    synchronous triggers and pass no foreign keys.
 //! 4. It replaces their stamps. That fails if a key without a row was written meanwhile.
 //!
-//! The merge never makes a client lose a deadlock by waiting long. It rolls back and begins again. If that keeps happening,
+//! The merge never makes a client lose a deadlock. After a short wait it rolls back and begins again. If that keeps happening,
 //! it locks the tables instead.
 //!
 //! If a table cannot store one of its rows, the merge begins again without that table.
@@ -145,6 +145,8 @@ async fn run(
     let context = next_command(session);
     let command = context.require_command()?;
     command.transaction.deferred.replay.is_pull.set(true);
+    let node = context.worker.node.clone();
+    let _yielding = node.victims.mark_yielding(command.transaction_ref.txn);
     for (compared, rows) in &received.tables {
         if *rows == 0 || skipped.contains_key(&compared.table.id) {
             continue;
