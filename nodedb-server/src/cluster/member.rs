@@ -24,13 +24,14 @@ use nodedb_control::worker::pool::{Pool, Purpose};
 use nodedb_data::backup::make::Source;
 use nodedb_data::wal::codec::records_of;
 use nodedb_protocol::shared::Listening;
+use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::split::Outcome;
 use nodedb_transaction::execute::vacuum;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::cluster::{self, Role};
 use nodedb_transaction::persist::{self, follower};
 use nodedb_transaction::shutdown::Stage;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{DatabaseId, Failure, Result, SqlState};
 use tokio::sync::{oneshot, watch};
 
 use super::files::Files;
@@ -224,6 +225,7 @@ impl Member {
             password,
             cluster,
             unconfirmed,
+            routes: None,
             server,
             peers,
             setup,
@@ -299,6 +301,8 @@ struct Supervisor {
     cluster: Cluster,
     /// The split in which this node has founded its group, until it is known to be done.
     unconfirmed: Option<Origin>,
+    /// The directory of the planes that were closed last, if the cluster has several groups.
+    routes: Option<Arc<Snapshot>>,
     server: Server,
     peers: PeerSocket,
     open: Arc<Mutex<Option<OpenPlanes>>>,
@@ -440,6 +444,9 @@ impl Supervisor {
         // The planes were just made.
         let _ = node.sessions.cluster.set(Arc::new(known));
         let _ = node.shared().peers.set(Box::new(port));
+        if let Some(routes) = self.routes.take() {
+            let _ = node.groups.earlier.set(routes);
+        }
         let (raft, messages) = (self.cluster.handle().clone(), self.server.messages.clone());
         let _ = (node.groups.splits.splitter).set(Box::new(split::Port { raft, messages }));
         // A follower cannot know yet whether the superuser has a password, so it asks every client for one.
@@ -572,6 +579,13 @@ impl Supervisor {
             }
             Closing::TenureOver | Closing::Install(_) | Closing::Split(_) | Closing::Failed(_) => {}
         }
+        let routes = || {
+            planes
+                .node
+                .routing_catalog()
+                .empty_beside(DatabaseId::DEFAULT)
+        };
+        self.routes = planes.node.has_groups().then(routes).map(Arc::new);
         self.cluster.detach();
         planes.node.shutdown.advance(Stage::Over);
         planes.stop()

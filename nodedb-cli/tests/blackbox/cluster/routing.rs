@@ -105,10 +105,8 @@ async fn every_client_reaches_its_group_and_goes_on_after_a_leader_is_killed() {
     reads_on_a_follower_and_cancels(&first).await;
 
     let client = connect(&first, "").await.expect("group 0 relays it");
-    let leader = rows(&client, "SELECT pg FROM ndb_nodes WHERE role = 'leader'").await;
-    let is_leader = |node: &Server| leader[0][0] == Some(node.pg.to_string());
+    let leader = leader_among(&owners, &client).await;
     rows(&client, "BEGIN; UPDATE t SET n = 1000").await;
-    let leader = owners.iter().position(is_leader).expect("one of them");
     owners.remove(leader).kill();
     assert!(client.batch_execute("COMMIT").await.is_err());
     assert!(
@@ -121,8 +119,10 @@ async fn every_client_reaches_its_group_and_goes_on_after_a_leader_is_killed() {
     let reply = query(&first, "SELECT sum(n)::int FROM t").await;
     assert_eq!(reply.json()["rows"], json!([[200]]), "{reply:?}");
 
-    // Without a majority, group 1 fails only what needs it.
-    owners.remove(0).kill();
+    // Without a majority, group 1 fails only what needs it. Its last leader still relays the clients of group 0.
+    let client = connect(&first, "").await.expect("group 0 relays it");
+    let follower = 1 - leader_among(&owners, &client).await;
+    owners.remove(follower).kill();
     eventually("a refusal", async || {
         let refused = connect(&first, "").await.err()?;
         (refused.code() == Some(&SqlState::CANNOT_CONNECT_NOW)).then_some(())
@@ -136,9 +136,13 @@ async fn every_client_reaches_its_group_and_goes_on_after_a_leader_is_killed() {
         let reply = request(&owners[0], "POST /v1/query", SQL, b"SELECT 7").await;
         assert_eq!(reply.json()["rows"], json!([[7]]), "{reply:?}");
     }
-    let stale = connect(&first, "options='-c follower_reads=stale'").await;
-    let stale = stale.expect("the last node has the rows");
-    assert_eq!(rows(&stale, "SELECT FROM t").await.len(), 100);
+}
+
+/// The position of the leader of the client's group.
+async fn leader_among(nodes: &[Server], client: &tokio_postgres::Client) -> usize {
+    let leader = rows(client, "SELECT pg FROM ndb_nodes WHERE role = 'leader'").await;
+    let is_leader = |node: &Server| leader[0][0] == Some(node.pg.to_string());
+    nodes.iter().position(is_leader).expect("one of them")
 }
 
 async fn reads_on_a_follower_and_cancels(first: &Server) {

@@ -88,17 +88,11 @@ impl Known {
 
 /// The ids of all other groups that have nodes.
 pub(crate) fn others(node: &Node) -> Vec<GroupId> {
-    let catalog = node.catalogs.shared();
+    let catalog = node.routing_catalog();
     let all = catalog.directory().groups.values();
     all.filter(|group| group.id != node.group() && !group.nodes.is_empty())
         .map(|group| group.id)
         .collect()
-}
-
-/// Where the database of this name is, or `None` if this node's directory lacks the name.
-pub(crate) fn of_database(node: &Node, name: &str) -> Option<Location> {
-    let id = node.catalogs.shared().database_named(name).ok()?.id;
-    Some(node.locate(id))
 }
 
 impl Destination<'_> {
@@ -108,7 +102,7 @@ impl Destination<'_> {
             _ if !node.has_groups() => return Location::Here,
             Destination::Group(group) => group,
             Destination::Database(name) | Destination::Follower(name) => {
-                match of_database(node, name) {
+                match node.locate_named(name) {
                     Some(location) => return location,
                     None => 0,
                 }
@@ -126,7 +120,7 @@ impl Destination<'_> {
     pub(super) fn is_known(self, node: &Node, group: GroupId) -> bool {
         let is_named = match self {
             Destination::Database(name) | Destination::Follower(name) => {
-                of_database(node, name).is_some()
+                node.locate_named(name).is_some()
             }
             Destination::Group(_) => true,
         };
@@ -224,7 +218,7 @@ pub(crate) async fn cancel(
     client.accepts_follower = true;
     let mark = secret.first().map(|first| first & CANCEL_GROUP_MASK);
     let is_named = |group: &GroupId| Some(*group as u8 & CANCEL_GROUP_MASK) == mark;
-    let (catalog, client) = (node.catalogs.shared(), &client);
+    let (catalog, client) = (node.routing_catalog(), &client);
     let mut replies = FuturesUnordered::new();
     for group in others(node).into_iter().filter(is_named) {
         let known = catalog.directory().groups.get(&group);

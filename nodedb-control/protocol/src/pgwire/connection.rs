@@ -363,7 +363,7 @@ async fn reads_here(worker: &Worker, parameters: &[(String, String)]) -> Result<
     };
     let (mode, name) = (follower_reads(parameters)?, database(parameters));
     // The database of another group does not need this group's leader.
-    let is_elsewhere = || matches!(groups::of_database(node, name), Some(Location::Group(_)));
+    let is_elsewhere = || matches!(node.locate_named(name), Some(Location::Group(_)));
     if mode == FollowerReads::Off || node.has_groups() && is_elsewhere() {
         return Ok(false);
     }

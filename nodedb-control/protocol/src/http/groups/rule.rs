@@ -132,7 +132,7 @@ pub(super) fn target<B>(node: &Node, origins: &Origins, request: &Request<B>) ->
 
 /// Trino sends every name in lower case, so that matches too, unless it is ambiguous.
 fn of_namespace(node: &Node, name: String) -> Target {
-    let catalog = node.catalogs.shared();
+    let catalog = node.routing_catalog();
     let names = catalog.all_databases().map(|database| &database.name);
     let mut alike = names.filter(|own| own.to_lowercase() == name);
     Target::Database(match (alike.next(), alike.next()) {

@@ -12,7 +12,7 @@ pub mod splits;
 pub mod versions;
 mod views;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nodedb_types::{DatabaseId, Failure, Result, SqlState};
 
@@ -70,6 +70,8 @@ pub struct Groups {
     told: Mutex<Vec<Health>>,
     /// Outside of group 0: where group 0 has said that it is. The catalog may have only addresses that are gone.
     group_zero: Mutex<Option<Group>>,
+    /// The [`Node::routing_catalog`] of the planes that this process had open before.
+    pub earlier: OnceLock<Arc<Snapshot>>,
 }
 
 fn locked<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -113,7 +115,22 @@ impl Node {
     /// Whether this node is known to belong to a cluster with several groups.
     pub fn has_groups(&self) -> bool {
         self.cluster().is_some()
-            && (self.group() != 0 || self.catalogs.shared().directory().has_groups())
+            && (self.group() != 0 || self.routing_catalog().directory().has_groups())
+    }
+
+    /// The catalog with which clients are sent to other groups. A leader that has lost its majority reads its catalog again
+    /// only after an election. Until then this is the one that it had, which may cost a hop (G2).
+    pub fn routing_catalog(&self) -> Arc<Snapshot> {
+        let present = self.catalogs.shared();
+        let earlier = (self.groups.earlier.get())
+            .filter(|own| present.directory().head.is_none() && self.is_own(own.directory()));
+        earlier.cloned().unwrap_or(present)
+    }
+
+    /// Returns where a client of the database with this name must go, or `None` if this node does not know the name.
+    pub fn locate_named(&self, name: &str) -> Option<Location> {
+        let catalog = self.routing_catalog();
+        Some(self.locate_in(&catalog, catalog.database_named(name).ok()?.id))
     }
 
     fn is_own(&self, directory: &Directory) -> bool {
@@ -145,7 +162,10 @@ impl Node {
 
     /// Returns which group serves the clients of a database.
     pub fn locate(&self, database: DatabaseId) -> Location {
-        let catalog = self.catalogs.shared();
+        self.locate_in(&self.catalogs.shared(), database)
+    }
+
+    fn locate_in(&self, catalog: &Snapshot, database: DatabaseId) -> Location {
         let placement = catalog.directory().placement(database);
         match placement.state {
             _ if !self.is_own(catalog.directory()) => Location::Unavailable,
@@ -210,7 +230,7 @@ impl Node {
 
     /// Returns how a group is reached. Fails with 42704 if the directory does not have it.
     pub fn route(&self, group: GroupId) -> Result<Route> {
-        let catalog = self.catalogs.shared();
+        let catalog = self.routing_catalog();
         let directory = catalog.directory();
         // The old data of a recovered group may name a group 0 that was replaced since.
         let is_outdated = directory.own_group() == self.group() && !self.is_own(directory);
