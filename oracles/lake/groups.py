@@ -29,7 +29,7 @@ def load(lake):
     for n, name in enumerate(DATABASES):
         admin.execute(f"CREATE DATABASE {name} WITH raft_group = {n % 2}")
         os.makedirs(f"{lake.folder}/lake/{name}")
-        shop = lake.connect([first, second][n % 2], dbname=name)
+        shop = lake.connect([first, second][n % 2], database=name)
         shop.execute(f"CREATE TABLESPACE lake LOCATION '{lake.location}/{name}'")
         shop.execute("CREATE TABLE orders (tenant TEXT, id INT, total NUMERIC(12, 2), PRIMARY KEY (tenant, id))")
         rows = f"SELECT '{name}-' || id % 3, id, id * 0.25 + {n} FROM generate_series(1, {lake.random.randint(50, 500)}) id"
