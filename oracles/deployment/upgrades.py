@@ -77,7 +77,7 @@ def check_nothing_is_erased(node):
 
 
 def check(site):
-    old = {"binary": site.old} if site.old else CAP
+    old = {"binary": site.old, **CAP} if site.old else CAP
     first, second, third = nodes = site.cluster(3, **old)
     eventually(first, "CREATE TABLE IF NOT EXISTS t (id INT PRIMARY KEY, body TEXT)", [])
     load, commits = Load(nodes), 150 if site.is_long else 15

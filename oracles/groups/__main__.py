@@ -1,5 +1,6 @@
 """Checks a cluster of several Raft groups: the directory, groups that are down or lost, and each node's share of the work."""
 
+import os
 import sys
 
 from testbed.suite import argument_parser, run_trials
@@ -47,4 +48,8 @@ TRIALS = [
     (shares.relay_cost, 0, 1),
 ]
 
-sys.exit(run_trials("groups", TRIALS, argument_parser(__doc__, TRIALS).parse_args(), Trial))
+parser = argument_parser(__doc__, TRIALS)
+parser.add_argument(
+    "--old", type=os.path.abspath, help="an older binary for upgrade_and_split, instead of a capped one"
+)
+sys.exit(run_trials("groups", TRIALS, parser.parse_args(), Trial))

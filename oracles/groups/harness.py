@@ -1,5 +1,8 @@
 """Starts a cluster of several groups, and reaches each of them directly."""
 
+import argparse
+import contextlib
+
 import psycopg
 
 from testbed import suite
@@ -43,7 +46,21 @@ class Trial(suite.Trial):
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
-        self.groups, self.token = {}, None
+        self.groups, self.token, self.is_previous = {}, None, False
+
+    @contextlib.contextmanager
+    def previous_version(self):
+        """Nodes and commands that start within it know no groups. They use the binary `--old`, or have a capped version."""
+        options, self.is_previous = self.options, True
+        self.options = argparse.Namespace(**{**vars(options), "ndb": options.old or options.ndb})
+        self.environment["NODEDB_TEST_CLUSTER_VERSION"] = "8"
+        yield
+        self.options, self.environment, self.is_previous = options, {}, False
+
+    def upgrade(self, node):
+        """Restarts a node of the previous version with the present one."""
+        node.ndb, node.environment = self.options.ndb, {}
+        node.restart()
 
     def node(self, name, *options):
         """Starts a node of the cluster, with one core."""
@@ -84,6 +101,9 @@ class Trial(suite.Trial):
     def settle(self, group):
         """Waits until group 0 sees a group healthy, with all its voters and with a copy of the directory."""
         voters = sum("--no-vote" not in node.options for node in self.groups[group])
+        if self.is_previous:
+            healthy = "SELECT count(*) FROM ndb_nodes WHERE problem IS NULL"
+            return self.until(self.groups[0][0], "nodedb", healthy, [(len(self.groups[0]),)])
         query = f"SELECT voters, problem, id = 0 OR directory_version > 0 FROM ndb_groups WHERE id = {group}"
         self.until(self.groups[0][0], "nodedb", query, [(voters, None, True)])
 

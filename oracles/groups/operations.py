@@ -58,12 +58,9 @@ def before_a_split(trial):
 
 
 def upgrade_and_split(trial):
-    """A cluster of the previous version refuses a split, is upgraded under load, and then splits."""
-    trial.environment["NODEDB_TEST_CLUSTER_VERSION"] = "8"
-    first, replica = nodes = with_replica(trial)
-    trial.environment.clear()
-    refused = split(trial, first, status=None)
-    assert "cluster version 9" in refused.stderr, refused
+    """A cluster of the previous version is upgraded under load. It splits only when all its nodes are upgraded."""
+    with trial.previous_version():
+        first, replica = nodes = with_replica(trial)
     is_over, acknowledged = threading.Event(), []
 
     def write():
@@ -81,10 +78,12 @@ def upgrade_and_split(trial):
     writer = threading.Thread(target=write)
     writer.start()
     try:
-        for node in (replica, first):
-            wait_for_commits()
-            node.environment = {}
-            node.restart()
+        wait_for_commits()
+        trial.upgrade(first)
+        wait_for_commits()
+        refused = split(trial, first, status=None)
+        assert "cluster version 9" in refused.stderr, refused
+        trial.upgrade(replica)
         upgraded = "SELECT count(*) FROM ndb_nodes WHERE active_version >= 9 AND problem IS NULL"
         trial.until(first, "nodedb", upgraded, [(2,)])
         split(trial, first)

@@ -10,7 +10,9 @@ from .harness import same
 DATABASES = 12
 # The CPU time of the busiest node with so many groups, relative to one group.
 SHARES_MAX = {2: 0.6, 4: 0.35}
-IDLE_S = 5
+# The groups still exchange the new directory during the first seconds.
+SETTLE_S = 5
+IDLE_S = 10
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT generate_series(1, 100), 0"
 TRANSFER = "BEGIN; UPDATE t SET n = n - 1 WHERE id = {}; UPDATE t SET n = n + 1 WHERE id = {}; COMMIT"
 
@@ -46,6 +48,7 @@ def run_load(trial, nodes, rounds):
     for session in sessions:
         session.execute(TABLE)
     transfers = functools.partial(transfer, trial, sessions, rounds)
+    time.sleep(SETTLE_S)
     idle, loaded = measured(nodes, lambda: time.sleep(IDLE_S)), measured(nodes, transfers)
     for session in sessions:
         same(session.execute("SELECT sum(n), count(*) FROM t").fetchone(), (0, 100))
@@ -78,5 +81,5 @@ def shares(trial):
         notes.append(f"{count}: {busiest:.2f} s, share {busiest / alone:.2f}, {loaded:.0f} B/s (idle {idle:.0f})")
         # A short run is too noisy to judge.
         if not trial.options.short and count > 1:
-            assert busiest / alone <= SHARES_MAX[count] and loaded <= 1.2 * idle, notes
+            assert busiest / alone <= SHARES_MAX[count] and 0.8 * idle <= loaded <= 1.2 * idle, notes
     return "; ".join(notes)

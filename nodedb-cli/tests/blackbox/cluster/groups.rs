@@ -106,6 +106,7 @@ async fn databases_are_placed_copied_and_dropped() {
         (0, "template1", "CREATE TABLE common (n INT)", ""),
         (2, "c", "CREATE DATABASE e", ""),
         (2, "c", placed, "a0 b1 c2 d1 e0"),
+        (1, "d", "SELECT (pg_database_size('b') > 0 AND pg_database_size('c') IS NULL)::text", "true"),
         // The name gets another database, in another group.
         (2, "c", "DROP DATABASE b", ""),
         (2, "c", "CREATE DATABASE b TEMPLATE template0 raft_group = 2", ""),

@@ -23,8 +23,6 @@ pub(crate) fn read_from_indexes(rel: &mut Rel) {
 /// Returns the scans whose hidden columns are right for each output row of `rel`.
 fn rewrite(rel: &mut Rel) -> Vec<Indexed> {
     match rel {
-        // Files have no hidden columns.
-        Rel::Scan(scan) if scan.collection.is_cold() => Vec::new(),
         Rel::Scan(scan) if scan.computed.iter().any(|(_, e)| e.calls_routine()) => {
             let (scan, terms) = (scan.clone(), Vec::new());
             vec![Indexed { scan, terms }]

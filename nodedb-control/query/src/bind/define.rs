@@ -530,6 +530,9 @@ fn generated_at(
 
 /// Binds the expressions of a collection's hidden generated columns, on which expression indexes are built. `all` lists
 /// the collection's columns as the statement sees them.
+///
+/// The scan of a cold table computes these columns, because its files lack them. It cannot call routines, so expressions
+/// with such calls are left out, and the planner never reads their columns.
 pub(super) fn computed_of(
     binder: &mut Binder<'_>,
     collection: &Collection,
@@ -549,7 +552,8 @@ pub(super) fn computed_of(
     let generated = binder
         .of_row(true, |b| generated_as_written(b, collection, &own))?
         .into_iter();
-    let computed = generated.filter(|(at, _)| is_computed(at));
+    let is_available = |e: &Expr| !collection.is_cold() || !e.calls_routine();
+    let computed = generated.filter(|(at, e)| is_computed(at) && is_available(e));
     Ok(computed.map(|(at, e)| (all[at].id, e)).collect())
 }
 

@@ -192,7 +192,7 @@ impl Reading {
         let (table, id) = (&scan.collection, scan.columns[at]);
         let column = &table.columns[at];
         if column.is_hidden {
-            // It was dropped.
+            // It was dropped, or has the result of a routine. Only writes read those, and they fail for a cold row.
             return Ok(Origin::Constant(Value::Null));
         }
         let Some(field) = cold.positions.iter().position(|own| *own == at) else {

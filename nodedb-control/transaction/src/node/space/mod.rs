@@ -23,8 +23,8 @@ use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, V
 
 use super::Node;
 use super::statistics::hides_totals;
-use crate::catalog::Snapshot;
 use crate::catalog::file_set::Entry;
+use crate::catalog::{Snapshot, directory};
 
 pub(super) use budgets::BudgetTable;
 pub(super) use file_sets::FileSetTable;
@@ -239,7 +239,10 @@ pub(super) fn sizes(node: &Node, of: Counted<'_>, catalog: &Snapshot, who: &Auth
             .database_by_id(id)
             .is_some_and(|own| own.access.is_owned_by(who))
     };
+    let is_elsewhere = |id| catalog.directory().placement(id).state == directory::State::Elsewhere;
     let (relation, history, indexes) = match of {
+        // Only its own group knows the size.
+        Counted::Database(id) if is_elsewhere(id) => return Fields::new(),
         Counted::Database(id) if sees_all_sizes(who) || owns(id) => {
             let visible = |own: &Snapshot| (!hides_totals(who, own)).then(|| all.database(own));
             let size = match node.catalogs.get(id) {
