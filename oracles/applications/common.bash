@@ -12,7 +12,8 @@ export URL="postgresql://$AT"
 export ADMIN_URL="postgresql://${APPS_ADMIN:-$3}@$1:$2/$4"
 HOME_OF_APP="${APPS_CACHE:?name a cache directory}/$(basename "$0" .sh)"
 WORK=$(mktemp -d)
-trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$WORK"' EXIT
+clean_up() { kill $(jobs -p) 2>/dev/null || true; rm -rf "$WORK"; }
+trap clean_up EXIT
 mkdir -p "$HOME_OF_APP"
 cd "$WORK"
 
