@@ -44,12 +44,15 @@ def wait_for(server, sql, expected):
 class Cluster:
     name, database, user = "NodeDB, three nodes", "nodedb", "nodedb"
 
-    def __init__(self, stack, binary):
-        nodes = stack.enter_context(LocalCluster(binary, NODES)).nodes
+    def __init__(self, stack, binary, size=NODES):
+        nodes = stack.enter_context(LocalCluster(binary, size)).nodes
         self.pids = [int(node["pid"]) for node in nodes]
         self.port = nodes[0]["pg"].rsplit(":", 1)[1]
-        wait_for(self, "SELECT count(*) FROM ndb_nodes WHERE role <> 'learner'", str(NODES))
+        wait_for(self, "SELECT count(*) FROM ndb_nodes WHERE role <> 'learner'", str(size))
         self.port = ask(self, "SELECT pg FROM ndb_nodes WHERE role = 'leader'").rsplit(":", 1)[1]
+
+    def url(self):
+        return f"postgresql://{self.user}@127.0.0.1:{self.port}/{self.database}?sslmode=disable"
 
 
 class Standbys:

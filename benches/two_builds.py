@@ -6,10 +6,13 @@ ratio above 1 means that the later build is slower. Build both with the same set
 
     python3 benches/two_builds.py --before OLD/ndb --after target/release/ndb [--pairs 40] [--suite DIR] [--scale 0.5]
 
+With `--nodes 3` the statements run on two clusters, and the CPU time is that of all their nodes.
+
 Needs pgbench, psql and the packages of `requirements.txt`. DIR is that of `tpch.py`.
 """
 
 import argparse
+import contextlib
 import math
 import os
 import statistics
@@ -18,6 +21,7 @@ import tempfile
 
 import everyday
 import tpch
+from cluster import Cluster
 from columns import Client, wait_until_idle
 from harness import pg_tool, process_cpu_seconds
 from peer_postgres import INSERT, SELECT, MeasuredServer, prepare
@@ -53,18 +57,27 @@ def show(title, pairs):
 def cpu_us(server, script, clients, count, seed):
     """The server's CPU time for one run of the script."""
     options = f"-n -M prepared -f - -c {clients} -t {count} --max-tries=10 --random-seed={seed}".split()
-    before = process_cpu_seconds(server.pid)
+    before = sum(map(process_cpu_seconds, server.pids))
     command = [pg_tool("pgbench"), *options, server.url()]
     done = subprocess.run(command, input=script, text=True, capture_output=True)
     if done.returncode or f"actually processed: {clients * count}/" not in done.stdout:
         raise SystemExit(f"pgbench has failed:\n{done.stdout}{done.stderr}")
-    return (process_cpu_seconds(server.pid) - before) / (clients * count) * 1e6
+    return (sum(map(process_cpu_seconds, server.pids)) - before) / (clients * count) * 1e6
+
+
+def started(stack, binary, nodes):
+    if nodes:
+        return Cluster(stack, binary, nodes)
+    server = stack.enter_context(MeasuredServer(binary))
+    server.pids = [server.pid]
+    return server
 
 
 def compare_statements(options):
     runs = {title: [] for title, *_ in WORKLOADS}
     for _ in range(math.ceil(options.pairs / PAIRS_PER_START)):
-        with MeasuredServer(options.before) as before, MeasuredServer(options.after) as after:
+        with contextlib.ExitStack() as stack:
+            before, after = (started(stack, binary, options.nodes) for binary in (options.before, options.after))
             for server in before, after:
                 prepare(server)
                 everyday.load(server.url(), **SHOP)
@@ -106,6 +119,7 @@ def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--before", required=True)
     parser.add_argument("--after", required=True)
+    parser.add_argument("--nodes", type=int, help="the size of a cluster, instead of a single server")
     parser.add_argument("--suite", help="without it TPC-H is left out")
     parser.add_argument("--scale", type=float, default=0.5)
     parser.add_argument("--pairs", type=int, default=40, help="of runs of pgbench; 0 leaves them out")

@@ -75,8 +75,8 @@ class Trial(suite.Trial):
     def join(self, group, *options, through=None):
         """Starts one more node of a group."""
         nodes = self.groups.setdefault(group, [])
-        joining = self.joining(through or self.groups[0][0])
-        nodes.append(self.node(f"group{group}-node{len(nodes) + 1}", *joining, "--group", str(group), *options))
+        joining = self.joining(through or self.groups[0][0]) + ["--group", str(group)] * (not self.is_previous)
+        nodes.append(self.node(f"group{group}-node{len(nodes) + 1}", *joining, *options))
         return nodes[-1]
 
     def add_group(self, nodes=1, *options):
