@@ -17,6 +17,7 @@ PARAMETERS = {"id": "0001" + "0" * 28, "link": "1.none", "namespace": "shop"}
 # The routes that do not need the group of their database.
 OF_NODE = {"/healthz", "/readyz", "/metrics", "/openapi.json"}
 OF_ALL_GROUPS = "/iceberg/v1/namespaces"
+OTHER_SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'moving' AND pid <> pg_backend_pid()"
 
 
 @contextlib.contextmanager
@@ -41,6 +42,8 @@ def moved_name(world):
     create(1)
     same(value(world.replica.pg, "SELECT n FROM mark", "moving"), 1)
     for group, asleep in ((0, [world.replica]), (1, world.entries)):
+        # A paused node would not pass on that its client has left, and `DROP DATABASE` would find that session.
+        until("the clients to leave", lambda: value(world.first.pg, OTHER_SESSIONS, "moving") == 0)
         with concurrent.futures.ThreadPoolExecutor() as pool, paused(*asleep):
             create(group)
             # These wait in the sockets, and are routed before the nodes have caught up.
