@@ -187,7 +187,8 @@ def rotation(trial):
     for group, node in enumerate(nodes):
         same({row for (row,) in trial.sql(node, f"d{group}", "TABLE t")}, acknowledged[group])
         assert refuses_token(trial, node, old_token, group)
-    eventually("the end", lambda: nodes[0].output(0).count("the old keys are retired") == 2)
+    # If the second rotation has begun before the end of the first, they end together.
+    eventually("the end", lambda: "the old keys are retired" in nodes[0].output(0).split("keys are being replaced")[-1])
     trial.groups[1].append(trial.node("new", *trial.joining(nodes[2]), "--group", "1"))
     trial.settle(1)
     return f"{sum(map(len, acknowledged))} commits"
