@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use tokio::task::JoinHandle;
 
 use crate::identity::{GroupId, Incarnation, fingerprint};
 use crate::keyring::Tls;
@@ -242,37 +243,39 @@ fn due(shared: &Shared) -> Vec<ListedGroup> {
     groups
 }
 
-/// Repeats the delivery to one group for as long as it is due.
-async fn keep_delivering(shared: &Shared, group: GroupId) {
-    let mut is_logged = false;
-    let find = || due(shared).into_iter().find(|own| own.group.group == group);
-    while let Some(listed) = find() {
-        match deliver(shared, &listed).await {
+/// Repeats the delivery to one group for as long as it is due. That may last into the next rotation.
+async fn keep_delivering(shared: Arc<Shared>, group: GroupId) {
+    let mut tried_with = None;
+    let is_wanted = |own: &ListedGroup| own.group.group == group;
+    while let Some(listed) = due(&shared).into_iter().find(is_wanted) {
+        match deliver(&shared, &listed).await {
             Ok(()) => tracing::info!(group, "a group has taken the new keys"),
-            Err(error) if !is_logged => {
+            Err(error) if tried_with != listed.key_generation() => {
                 tracing::warn!(group, "a group has not taken the new keys yet: {error}")
             }
             // Also a group that has the new keys refuses the old ones.
             Err(_) => {}
         }
-        is_logged = true;
+        tried_with = listed.key_generation();
         // reason: the group is away, or reports its new fingerprints in a moment.
         tokio::time::sleep(RETRY).await;
     }
 }
 
-/// Runs on each node of group 0, and delivers new keys while that node leads.
+/// Runs on each node of group 0, and delivers new keys while that node leads. Each group has its own task, so a group that
+/// is away delays no other.
 pub async fn run(shared: Arc<Shared>) {
     let mut trust = shared.trust.subscribe();
+    let mut deliveries = BTreeMap::<GroupId, JoinHandle<()>>::new();
     loop {
         let has_older = trust.wait_for(|own| own.tls.len() > 1).await.is_ok();
         assert!(has_older, "this task keeps the sender");
-        let mut deliveries = Vec::new();
-        for listed in due(&shared) {
-            deliveries.push(keep_delivering(&shared, listed.group.group));
+        deliveries.retain(|_, task| !task.is_finished());
+        for group in due(&shared).iter().map(|listed| listed.group.group) {
+            let start = || tokio::spawn(keep_delivering(shared.clone(), group));
+            deliveries.entry(group).or_insert_with(start);
         }
-        join_all(deliveries).await;
-        // reason: this node may be elected later.
+        // reason: this node may be elected later, and another group may become due.
         let _ = tokio::time::timeout(RETRY, trust.changed()).await;
     }
 }

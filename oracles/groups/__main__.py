@@ -22,6 +22,7 @@ TRIALS = [
     (operations.upgrade_and_split, 0, 1),
     (keys.rotation, 0, 1),
     (keys.rotation_without_a_group, 0, 1),
+    (keys.rotations_in_a_row, 1, 1),
     (keys.after_a_rotation, 0, 1),
     (keys.commands, 0, 1),
     (recovery.all_lost, 0, 1),

@@ -11,6 +11,7 @@ import ssl
 import struct
 import subprocess
 import threading
+import time
 
 import psycopg
 
@@ -237,6 +238,33 @@ def rotation_without_a_group(trial):
     same(set(intruder.requests) - {REQUEST_NODES, REQUEST_LEADER}, set())
 
 
+def rotations_in_a_row(trial):
+    """A group is back just long enough to catch up, and misses the next rotation too. Another group gets all keys."""
+    first, unsteady, steady = with_databases(trial, [1, 1, 1])
+    connection = trial.connect(first.url("nodedb"))
+
+    def version():
+        return value(connection, "SELECT directory_version FROM ndb_groups WHERE id = 0")
+
+    def rotate_after_a_visit():
+        unsteady.start()
+        trial.until(unsteady, "d1", GENERATIONS, connection.execute(GENERATIONS).fetchall())
+        # Its next poll reports the keys, unless one just has. Their delivery ends up to half a second after that.
+        before, deadline = version(), time.monotonic() + 3
+        eventually("its report", lambda: version() != before or time.monotonic() > deadline)
+        unsteady.kill()
+        outcome, _ = attempt(connection, "ROTATE CLUSTER KEYS")
+        return outcome != "55000"
+
+    rotate(trial)
+    unsteady.kill()
+    assert "Group 1 has not taken the new keys" in rotate(trial)
+    for generation in range(4, 8):
+        eventually("a rotation", rotate_after_a_visit)
+        trial.until(steady, "d2", GENERATIONS, [(generation,)])
+        trial.sql(first, "d2", f"INSERT INTO t VALUES ({generation})")
+
+
 def after_a_rotation(trial):
     """A split, a new group and a recovered group each follow a rotation, and each is followed by one."""
     [first] = with_databases(trial, [1])
@@ -259,6 +287,8 @@ def after_a_rotation(trial):
     eventually("a rotation", lambda: "Group" not in rotate(trial))
     replica.kill()
     assert "Group 1 has not taken the new keys" in rotate(trial)
+    # The command waits only ten seconds for the groups that answer.
+    trial.until(third, "d2", GENERATIONS, trial.sql(first, "nodedb", GENERATIONS))
     cluster(trial, replica, "recover", "--accept-data-loss", *trial.joining(third))
     replica.start()
     trial.until(third, "d0", "TABLE t", [(1,)])
