@@ -167,10 +167,12 @@ def endless_input(site):
         return out
 
     def flood(what, out, data):
-        out.settimeout(SECONDS / 2)
+        # A debug build uses about 0.2 s before it pauses the connection, so the time must be much longer.
+        seconds = 4 * SECONDS
+        out.settimeout(seconds / 2)
         started, before = time.monotonic(), site.server.cpu_seconds()
         with out, contextlib.suppress(TimeoutError):
-            while time.monotonic() < started + SECONDS:
+            while time.monotonic() < started + seconds:
                 out.sendall(data * 5000)
         share = (site.server.cpu_seconds() - before) / (time.monotonic() - started)
         site.check(share < 0.25, f"{what} have used {share:.2f} processors")
