@@ -345,7 +345,7 @@ import socket
 refusing = socket.socket()
 refusing.bind(("127.0.0.1", 0))
 endpoint = f"http://127.0.0.1:{refusing.getsockname()[1]}"
-os.environ.update(AWS_ENDPOINT_URL=endpoint, AWS_ACCESS_KEY_ID="id", AWS_SECRET_ACCESS_KEY="key")
+os.environ.update(AWS_ENDPOINT_URL=endpoint, AWS_ACCESS_KEY_ID="id", AWS_SECRET_ACCESS_KEY="key", AWS_MAX_ATTEMPTS="1")
 
 def read():
     with nodedb.connect(sys.argv[1], autocommit=True) as db:

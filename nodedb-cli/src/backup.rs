@@ -163,7 +163,7 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
     )?;
     writeln!(
         std::io::stdout(),
-        "its schedules, webhooks, embeddings, subscriptions, peers and retention are paused; resume them with the statement RESUME JOBS"
+        "its schedules, webhooks, embeddings, subscriptions, peers, auth providers and retention are paused; resume them with the statement RESUME JOBS"
     )?;
     Ok(Exit::Good)
 }

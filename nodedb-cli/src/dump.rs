@@ -26,6 +26,7 @@ mod routines;
 mod schema;
 mod script;
 mod search_path;
+mod sharing;
 mod storage;
 mod sync;
 mod table;
@@ -67,7 +68,7 @@ pub struct Dump {
     /// btree, change streams, property graphs
     #[arg(long)]
     postgres: bool,
-    /// Leave out the rows, histories, and positions of sequences and consumer groups
+    /// Leave out the rows, histories, secrets, and positions of sequences and consumer groups
     #[arg(long)]
     schema_only: bool,
     /// Leave out the owners of objects
@@ -219,6 +220,7 @@ async fn write_statements(
     // A quoted body may name what comes later. It also gives definitions the room and the time that are kept for loads.
     out.command(Gap::After, "SET check_function_bodies = off")?;
     out.append(&tablespace::read(client, dump).await?)?;
+    out.append(&sharing::read(client, dump).await?)?;
     out.append(&models.definitions)?;
     out.append(&schema.before)?;
     let (tables, sequences) = if dump.schema_only {

@@ -4,13 +4,14 @@
 //!
 //! `ndb accept-loss` changes the damaged directory itself, so that a server starts on it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
+use nodedb_files::modes::create_file;
 use nodedb_server::data_dir::key::DirectoryKey;
 use nodedb_server::salvage::{Losses, LostRows, accept_loss, copy_readable};
 
@@ -90,7 +91,7 @@ pub async fn run(salvage: &Salvage) -> Result<Exit> {
         .inspect_err(|_| drop(fs::remove_dir(output)))?;
 
     let path = output.join("report.txt");
-    report(&losses, true, BufWriter::new(File::create(&path)?))?;
+    report(&losses, true, BufWriter::new(create_file(&path)?))?;
     report(&losses, false, std::io::stdout())?;
     // Its warnings would be about the indexes and the log that the copy lacks. It may lack the superuser's password too.
     let node = Listening::open(&copy, secret, nodedb_server::log::LevelFilter::OFF).await;

@@ -3,16 +3,18 @@
 //! Requests run on threads of this module, and the calling thread waits. So a core or a worker must never call it (O1). The
 //! endpoint and the credentials come only from the `AWS_*` variables of the process, and no message repeats them (O6).
 
-mod digest;
+mod connector;
+mod credentials;
 pub(crate) mod for_files;
+mod retry;
 
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{LazyLock, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{AbortHandle, BoxFuture, abortable};
@@ -20,8 +22,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use nodedb_files::bucket::{CheckWanted, Entry, Reply};
 use nodedb_files::location::Url;
 use nodedb_types::{Failure, Result, SqlState};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
-use object_store::client::{HttpError, HttpErrorKind};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path as Key;
 use object_store::{
@@ -29,20 +30,22 @@ use object_store::{
 };
 use tokio::runtime::Runtime;
 
-/// A request is sent so many times at most. The pause before each repetition is twice the one before.
-const TRIES_MAX: u32 = 7;
-const FIRST_PAUSE: Duration = Duration::from_millis(25);
-/// A request is not repeated after so much time.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(45);
+use self::connector::{Connector, Signer};
+use self::credentials::Credentials;
+use self::retry::{Cause, Tries, is_invalid_request};
+
 /// How often a waiting thread asks whether the result is still wanted.
 const WANTED_POLL: Duration = Duration::from_millis(20);
 /// Clients that are kept with their connections.
 const CLIENTS_MAX: usize = 64;
 /// S3 deletes at most so many objects in one request.
 const DELETED_MAX: usize = 1000;
-/// The size of the first parts of an upload. It doubles after each [`PARTS_PER_SIZE`], so that S3's 10,000 parts hold 8 TB.
-const PART_BYTES_MIN: usize = 8 << 20;
-const PARTS_PER_SIZE: usize = 1000;
+/// The size of the parts of an upload. Cloudflare R2 demands that all but the last are equal.
+const PART_BYTES: usize = 8 << 20;
+/// No store takes more parts.
+const PARTS_MAX: usize = 10_000;
+/// Equal parts could hold little more than these do. So later ones grow, for the stores that allow it.
+const EQUAL_PARTS: usize = 9_000;
 /// The most bytes that one request reads into memory (B1). The files of a backup are far smaller.
 pub(crate) const READ_BYTES_MAX: u64 = 128 << 20;
 const INVALID_REQUEST: &str = "the request is not valid";
@@ -104,8 +107,37 @@ fn entry_of(object: ObjectMeta) -> Entry {
 #[derive(Clone)]
 pub struct Bucket {
     name: String,
-    client: AmazonS3,
+    client: Client,
     check: CheckWanted,
+    retry_time_max: Duration,
+}
+
+#[derive(Clone)]
+struct Client(AmazonS3, Arc<Credentials>);
+
+impl Client {
+    fn new(bucket: &str) -> Answer<Client> {
+        // The library repeats neither a conditional PUT nor a request that was refused as damaged.
+        let retry = RetryConfig {
+            max_retries: 0,
+            ..RetryConfig::default()
+        };
+        let builder = AmazonS3Builder::from_env()
+            .with_bucket_name(bucket)
+            .with_allow_http(true)
+            .with_retry(retry);
+        let credentials = Arc::new(Credentials::new(builder.clone())?);
+        let region = builder.get_config_value(&AmazonS3ConfigKey::Region);
+        let signer = Signer {
+            credentials: credentials.clone(),
+            region: region.unwrap_or_else(|| "us-east-1".to_owned()),
+        };
+        let client = builder
+            .with_region(&signer.region)
+            .with_credentials(credentials.clone())
+            .with_http_connector(Connector::OfStore(signer));
+        Ok(Client(client.build()?, credentials))
+    }
 }
 
 type Answer<T> = object_store::Result<T>;
@@ -113,22 +145,12 @@ type Answer<T> = object_store::Result<T>;
 impl Bucket {
     /// Prepares requests to the bucket of `url`, without sending one. A wait for a request ends when `check` fails.
     pub fn open(url: &Url, check: CheckWanted) -> Result<Bucket> {
-        static CLIENTS: Mutex<BTreeMap<String, AmazonS3>> = Mutex::new(BTreeMap::new());
+        static CLIENTS: Mutex<BTreeMap<String, Client>> = Mutex::new(BTreeMap::new());
         let mut clients = CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
         let name = url.bucket.clone();
         if !clients.contains_key(&name) {
             check_environment(url)?;
-            // The library repeats neither a conditional PUT nor a request that was refused as damaged.
-            let retry = RetryConfig {
-                max_retries: 0,
-                ..RetryConfig::default()
-            };
-            let client = AmazonS3Builder::from_env()
-                .with_bucket_name(&name)
-                .with_allow_http(true)
-                .with_retry(retry)
-                .with_http_connector(digest::Connector)
-                .build();
+            let client = Client::new(&name);
             if clients.len() >= CLIENTS_MAX {
                 clients.clear();
             }
@@ -142,40 +164,47 @@ impl Bucket {
             name,
             client,
             check,
+            retry_time_max: retry::TIME_MAX,
         })
+    }
+
+    /// Returns the bucket with another time limit for the repetitions of a request.
+    pub fn trying_for(mut self, time: Duration) -> Bucket {
+        self.retry_time_max = time;
+        self
     }
 
     pub fn url(&self, key: &str) -> String {
         format!("s3://{}/{key}", self.name)
     }
 
-    /// Returns a task that sends a request until it gets a definite answer.
+    /// Returns a task that sends a request until it gets a definite answer, or [`retry`] gives up.
     fn repeated<T, F, R>(&self, key: &str, request: R) -> BoxFuture<'static, Answer<T>>
     where
         T: Send + 'static,
         F: Future<Output = Answer<T>> + Send + 'static,
         R: Fn(AmazonS3, Key) -> F + Send + 'static,
     {
-        let (client, key) = (self.client.clone(), Key::parse(key));
+        let (Client(client, credentials), key) = (self.client.clone(), Key::parse(key));
+        let mut tries = Tries::new(self.retry_time_max);
         Box::pin(async move {
-            let (key, began) = (key?, Instant::now());
-            let mut tries = 0;
+            let key = key?;
             loop {
                 let sent = request(client.clone(), key.clone());
-                let answer = sent.await;
-                let is_definite = matches!(
-                    answer,
-                    Ok(_)
-                        | Err(Error::NotFound { .. }
-                            | Error::AlreadyExists { .. }
-                            | Error::Precondition { .. })
-                ) || answer.as_ref().is_err_and(is_invalid_request);
-                if is_definite || tries + 1 == TRIES_MAX || began.elapsed() > RETRY_TIME_MAX {
-                    return answer;
+                let error = match sent.await {
+                    Err(error) => error,
+                    answer => return answer,
+                };
+                let cause = match Cause::of(&error) {
+                    Cause::Expired if credentials::are_fixed() => Cause::Definite,
+                    cause => cause,
+                };
+                // The answer to `HEAD` has no body, so it cannot say that the credentials have expired.
+                if matches!(cause, Cause::Expired | Cause::Refused) {
+                    credentials.renew();
                 }
                 // reason: backoff for a store that is overloaded.
-                tokio::time::sleep(FIRST_PAUSE * (1 << tries)).await;
-                tries += 1;
+                tokio::time::sleep(tries.pause_after(cause).ok_or(error)?).await;
             }
         })
     }
@@ -317,7 +346,11 @@ impl Bucket {
             let (bytes, mode) = (bytes.clone(), mode.clone());
             async move {
                 match client.put_opts(&key, bytes.into(), mode.into()).await {
-                    Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(None),
+                    Err(error @ (Error::AlreadyExists { .. } | Error::Precondition { .. }))
+                        if Cause::of(&error) == Cause::Definite =>
+                    {
+                        Ok(None)
+                    }
                     answer => answer.map(|done| Some(done.e_tag.unwrap_or_default())),
                 }
             }
@@ -423,14 +456,6 @@ fn existing<T>(answer: Answer<T>) -> Answer<Option<T>> {
     }
 }
 
-/// Whether the request could not be built. The library's message may then repeat a credential.
-fn is_invalid_request(error: &Error) -> bool {
-    let first: &(dyn std::error::Error + 'static) = error;
-    std::iter::successors(Some(first), |cause| cause.source())
-        .filter_map(|cause| cause.downcast_ref::<HttpError>())
-        .any(|cause| cause.kind() == HttpErrorKind::InvalidRequest)
-}
-
 fn failure(url: &str, error: &Error) -> Failure {
     if is_invalid_request(error) {
         return inaccessible(url, INVALID_REQUEST);
@@ -449,8 +474,12 @@ fn failure(url: &str, error: &Error) -> Failure {
     let reason = reason.split('<').next().unwrap_or_default();
     let mut reason = reason.trim_end_matches([' ', ':', '\n']).to_owned();
     // The error may then be that of the cloud's metadata service.
-    if std::env::var_os("AWS_ACCESS_KEY_ID").is_none() {
+    if !credentials::are_fixed() {
         reason.push_str(" (AWS_ACCESS_KEY_ID is not set)");
+    } else if Cause::of(error) == Cause::Expired {
+        return inaccessible(url, &reason).with_hint(
+            "AWS_SESSION_TOKEN has expired. Restart the process with a new one, or give it a role, whose credentials it renews.",
+        );
     }
     inaccessible(url, &reason)
 }
@@ -472,10 +501,15 @@ pub struct Upload {
     buffer: Vec<u8>,
 }
 
+/// The size of the part that follows so many others. The largest has 4 GiB, which is within S3's limit.
+fn part_bytes(earlier: usize) -> usize {
+    PART_BYTES << (earlier.min(PARTS_MAX - 1).saturating_sub(EQUAL_PARTS) / 100)
+}
+
 impl Upload {
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         while !bytes.is_empty() {
-            let room = (PART_BYTES_MIN << (self.parts.len() / PARTS_PER_SIZE)) - self.buffer.len();
+            let room = part_bytes(self.parts.len()) - self.buffer.len();
             let (now, later) = bytes.split_at(room.min(bytes.len()));
             self.buffer.extend_from_slice(now);
             if !later.is_empty() {
@@ -487,6 +521,14 @@ impl Upload {
     }
 
     fn send_part(&mut self) -> Result<()> {
+        if self.parts.len() == PARTS_MAX {
+            let message = format!(
+                "\"{}\" is too large for a bucket",
+                self.bucket.url(&self.key)
+            );
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+                .with_hint("Write several files."));
+        }
         let id = match &self.id {
             Some(id) => id.clone(),
             None => self.bucket.run(&self.key, |client, key| async move {
@@ -531,5 +573,18 @@ impl Drop for Upload {
                 async move { client.abort_multipart(&key, &id).await }
             }));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parts_of_70_gib_are_equal() {
+        let sizes = Vec::from_iter((0..PARTS_MAX).map(part_bytes));
+        let equal = sizes.iter().take_while(|size| **size == sizes[0]);
+        assert!(equal.sum::<usize>() >= 70 << 30);
+        assert!(sizes.iter().all(|size| (5 << 20..=5 << 30).contains(size)));
     }
 }

@@ -139,9 +139,9 @@ fn make(folder: &Path, config: &Config) -> Result<()> {
             fs::remove_dir_all(&aside)?;
         }
         DirBuilder::new().mode(0o700).create(&aside)?;
-        for (name, mode, text) in [("cert.pem", 0o644, certificate), ("key.pem", 0o600, key)] {
+        for (name, text) in [("cert.pem", certificate), ("key.pem", key)] {
             let mut options = OpenOptions::new();
-            let options = options.write(true).create_new(true).mode(mode);
+            let options = options.write(true).create_new(true).mode(0o600);
             let mut file = options.open(aside.join(name))?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;

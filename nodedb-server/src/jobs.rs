@@ -18,7 +18,7 @@ use nodedb_services::group::progress::GroupProgress;
 use nodedb_services::publisher::job::SlotUpkeep;
 use nodedb_services::retention::Retention;
 use nodedb_services::retention::expiry::Expiry;
-use nodedb_services::retention::file_sets::FileSetCleanup;
+use nodedb_services::retention::file_sets::{FileModes, FileSetCleanup};
 use nodedb_services::retention::history::HistoryRetention;
 use nodedb_services::retention::partitions::PartitionAging;
 use nodedb_services::schedule::ScheduleJob;
@@ -114,6 +114,11 @@ fn list(config: &Config) -> Vec<Entry> {
     let slots = Box::new(SlotUpkeep::default());
     vec![
         ("lineage", Cadence::pausing(SECOND), Box::new(SaveLineage)),
+        (
+            "file_modes",
+            Cadence::pausing(SECOND),
+            Box::new(FileModes::default()),
+        ),
         // Each table has an interval of its own; a run only finds those that are due.
         (
             "retention",

@@ -42,6 +42,7 @@ pub(crate) fn ledger(
         writer: writer_id(data_dir, is_replica)?,
         snapshots: snapshots.clone(),
         archive_keep: Box::new(archive_keep),
+        is_encrypted: data_dir.data_key().is_some(),
         ignores_keep: crate::planted::ignores_keep(),
         reuses_stale_copies: crate::planted::reuses_stale_copies(),
     })

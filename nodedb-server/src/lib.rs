@@ -40,6 +40,7 @@ pub use nodedb_bridge::schedule;
 pub use nodedb_data::io::allow_mappings;
 pub use nodedb_data::io::uring::probe_uring;
 pub use nodedb_protocol::client_schema;
+pub use nodedb_protocol::outbound::postgres_tls;
 pub use nodedb_sql::statement::{STATEMENTS, Syntax};
 pub use planes::superuser_password;
 pub use sockets::Addresses;

@@ -4,6 +4,7 @@
 //! always leave room for the WAL.
 
 use std::io::{ErrorKind, Result};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use nodedb_executor::{TemporaryFiles, TemporaryFilesConfig};
@@ -26,7 +27,7 @@ pub(crate) fn files(
 ) -> Result<Option<TemporaryFiles>> {
     let directory = config.data_dir.join(FOLDER);
     // An existing folder stays: on a full disk it could not be made again.
-    match std::fs::create_dir(&directory) {
+    match std::fs::DirBuilder::new().mode(0o700).create(&directory) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => clear(&directory)?,
         made => made?,
     }

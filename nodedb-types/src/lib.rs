@@ -30,6 +30,7 @@ pub mod role;
 pub mod role_budget;
 pub mod schema;
 pub mod scram;
+pub mod secret;
 pub mod sequence;
 pub mod simd;
 pub mod sqlstate;

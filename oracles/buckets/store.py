@@ -21,8 +21,8 @@ FAULTS = ["500", "503", "delay", "lost request", "lost reply", "cut reply", "dam
 
 
 def environment(port):
-    """The variables that lead `ndb` to the store or the proxy at this port."""
-    return {**KEYS, "AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}", "NO_PROXY": "127.0.0.1"}
+    """The variables that lead `ndb` to the store or the proxy at this port. An outage fails a request within 2 s."""
+    return {**KEYS, "AWS_MAX_ATTEMPTS": "7", "AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}", "NO_PROXY": "127.0.0.1"}
 
 
 def exchange(port, method, path, body, headers):

@@ -30,7 +30,9 @@ from .statements import STATEMENTS, attempt
 
 ROLE = quote(END_USER)
 # What a copy of the database must have.
-CATALOG = [f"TABLE ndb_{view}" for view in ("auth_providers", "auth_secrets", "restricted_access")]
+CATALOG = [f"TABLE ndb_{view}" for view in ("auth_secrets", "restricted_access")]
+# A copy's providers are disabled.
+CATALOG += ["SELECT name, issuer, audience, jwks, roles, role_claim FROM ndb_auth_providers"]
 CATALOG += ["SELECT * FROM ndb_budgets WHERE NOT is_default"]
 PROVIDER = (
     f"CREATE AUTH PROVIDER IF NOT EXISTS login ISSUER '{ISSUER}' AUDIENCE '{AUDIENCE}' SECRET '{SECRET}' ROLES ({ROLE})"
@@ -349,7 +351,8 @@ def check(round_):
     with contextlib.ExitStack() as stack:
         node, reference = (stack.enter_context(copied(c, database)) for c in (round_.node.connection, round_.reference))
         reference.must(MODEL + SESSION)
-        node.must(f"""{PROVIDER}; GRANT RESTRICTED ACCESS ON firings; ALTER ROLE {ROLE}
+        node.must(f"""{PROVIDER}; ALTER AUTH PROVIDER login ENABLE;
+            GRANT RESTRICTED ACCESS ON firings; ALTER ROLE {ROLE}
             BUDGET (rows_returned = {rows_max}, requests_per_second = 'unlimited', statement_timeout = '60s')""")
         owner = round_.fork(node, reference, draw)
         owner.read_schema()

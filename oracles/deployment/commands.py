@@ -112,4 +112,4 @@ def check_volumes(site):
     first.kill()
     second.kill()
     files = [path for path in site.folder.glob("*/**/*") if path.is_file() and path.parent.name != "bin"]
-    same({path.name for path in files if mode(path) != 0o600} - {"cert.pem", "url"}, set())
+    same({path.name for path in files if mode(path) != 0o600}, set())

@@ -12,6 +12,13 @@ def state(site):
     )
 
 
+def enable(site):
+    """The providers of a copy begin disabled."""
+    site.same(site.sql("SELECT enabled FROM ndb_auth_providers"), [[False]], "the provider of a copy")
+    site.same(site.user("ada").http("SELECT 1"), "28P01", "a token in a copy")
+    site.sql("ALTER AUTH PROVIDER login ENABLE")
+
+
 def run(site, options):
     site.sql("""CREATE TABLE "Open" AS SELECT 1 AS a; CREATE VIEW v AS SELECT 1; GRANT SELECT ON "Open" TO $role;
         CREATE TYPE mood AS ENUM (); CREATE PROCEDURE p(mood[], varchar) SECURITY DEFINER LANGUAGE sql AS '';
@@ -23,6 +30,9 @@ def run(site, options):
     site.same(before[1], [["ada"]], "the opened table")
     site.sql("CREATE DATABASE copied TEMPLATE lasting")
     site.sql("CREATE DATABASE loaded")
+    site.database = "copied"
+    site.connect()
+    enable(site)
     site.server.restart()
     for site.database in ["lasting", "copied"]:
         site.connect()
@@ -37,6 +47,7 @@ def run(site, options):
     subprocess.run([options.ndb, "load", file, "--url", site.server.url("loaded")], check=True)
     site.database = "loaded"
     site.connect()
+    enable(site)
     site.same(state(site), before, "after a dump")
 
     site.sql("CREATE VIEW me AS SELECT auth.role(), auth.email()")

@@ -147,7 +147,7 @@ fn folder(dir: &Path, group: u16, number: u8) -> PathBuf {
 /// Starts the nodes, and waits until each group has a leader and all its nodes vote.
 pub fn start(options: &Options, key: &KeyOptions) -> Result<Vec<Process>> {
     let secret = key.load()?;
-    fs::create_dir_all(&options.dir)
+    nodedb_files::modes::create_folders(&options.dir)
         .with_context(|| format!("cannot create {}", options.dir.display()))?;
     let is_member =
         |&(group, number): &(u16, u8)| cluster::is_member(&folder(&options.dir, group, number));

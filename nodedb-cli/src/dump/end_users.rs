@@ -1,11 +1,13 @@
 //! What a dump has for end users: the opened objects, the auth providers, and the budgets of their roles. It also has the
 //! budgets that several roles share, which a copy of the roles lacks.
 //!
-//! They come last, so that no end user logs in to a database that is half loaded.
+//! They come last, so that no end user logs in to a database that is half loaded. A provider is loaded disabled, because
+//! the copy may be meant for tests.
 
 use anyhow::Result;
 use tokio_postgres::Client;
 
+use super::item::secret::{HIDDEN, Secret};
 use super::item::{Item, Kind};
 use super::{Dump, Gap, Object, Script, ask, literal, quoted};
 
@@ -19,9 +21,9 @@ const SHARED: &str = "SELECT role_name, is_total, string_agg(name || ' = ' || qu
      AND (name = 'payer' OR role_name IN (SELECT value FROM pg_catalog.ndb_budgets WHERE name = 'payer')) \
      AND role_name NOT IN (SELECT rolname FROM pg_catalog.pg_roles WHERE rolsuper) GROUP BY 1, 2 ORDER BY 1, 2";
 const PROVIDERS: &str = "SELECT p.name, issuer, audience, role_claim, jwks, secret, \
-     string_agg(quote_ident(r), ', ' ORDER BY n) FILTER (WHERE NOT rolsuper), min(n) FILTER (WHERE rolsuper) \
+     string_agg(quote_ident(r), ', ' ORDER BY n) FILTER (WHERE NOT rolsuper), min(n) FILTER (WHERE rolsuper), enabled \
      FROM pg_catalog.ndb_auth_providers p LEFT JOIN pg_catalog.ndb_auth_secrets s ON s.name = p.name, \
-     unnest(p.roles) WITH ORDINALITY AS u (r, n), pg_catalog.pg_roles WHERE rolname = r GROUP BY 1, 2, 3, 4, 5, 6 ORDER BY 1";
+     unnest(p.roles) WITH ORDINALITY AS u (r, n), pg_catalog.pg_roles WHERE rolname = r GROUP BY 1, 2, 3, 4, 5, 6, 9 ORDER BY 1";
 
 /// The beginning of each statement that sets a budget.
 pub const BUDGET_BLOCK: &str = "DO 'BEGIN IF NOT EXISTS (SELECT FROM pg_catalog.ndb_budgets";
@@ -99,15 +101,29 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
         }
         let roles = row.text(6);
         let [issuer, audience, claim] = [1, 2, 3].map(|at| literal(row.text(at)));
-        let keys = match row.field(4) {
-            Some(set) => format!("JWKS {}", literal(set)),
-            None => format!("SECRET {}", literal(row.text(5))),
+        let object = Object::new("AUTH PROVIDER", &name);
+        let secret = Secret::new(&object, "SECRET", row.text(5));
+        let clauses = |secret: &str| {
+            let keys = row
+                .field(4)
+                .map_or_else(|| secret.to_owned(), |set| format!("JWKS {}", literal(set)));
+            format!("ISSUER {issuer} AUDIENCE {audience} {keys} ROLES ({roles}) ROLE CLAIM {claim}")
         };
-        let clauses = format!(
-            "ISSUER {issuer} AUDIENCE {audience} {keys} ROLES ({roles}) ROLE CLAIM {claim}"
+        let state = if dump.is_for_plan() && row.text(8) == "t" {
+            ""
+        } else {
+            " DISABLE"
+        };
+        let item = object.created(Kind::AuthProvider, &(clauses(&secret.clause(dump)) + state));
+        let (sql, item) = (
+            item.sql.clone(),
+            item.compared_by(&clauses(&format!("SECRET {HIDDEN}"))),
         );
-        let item = Object::new("AUTH PROVIDER", &name).created(Kind::AuthProvider, &clauses);
-        out.define(Gap::After, item.compared_by(&clauses))?;
+        let items = [Some(item), secret.item(|text| format!("SECRET {text}"))];
+        out.comment(
+            "Remove DISABLE, or run ALTER AUTH PROVIDER … ENABLE, to let its users log in.",
+        )?;
+        out.define_by(Gap::After, &sql, items.into_iter().flatten())?;
     }
     Ok(out)
 }

@@ -6,8 +6,9 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
+use super::item::secret::Secret;
 use super::item::{Item, Kind};
-use super::{Dump, Gap, Object, Script, ask, literal, quoted};
+use super::{Dump, Gap, Object, Script, ask, quoted};
 
 /// The name, what stands in `WITH (…)`, the options of retention, and `WITH (…)` without offsets.
 const TOPICS: &str = "SELECT quote_ident(t.schema_name) || '.' || quote_ident(t.name), concat_ws(', ', \
@@ -115,19 +116,27 @@ async fn write_webhooks(client: &Client, dump: &Dump, out: &mut Script) -> Resul
             .map(quoted)
             .collect();
         let (kind, source) = (webhook.text(1).to_uppercase(), source.join("."));
-        let [url, secret] = [4, 9].map(|at| literal(webhook.text(at)));
         let [size, attempts, timeout] = [6, 7, 8].map(|at| webhook.text(at));
-        let clauses = format!(
-            "URL {url} SECRET {secret}\n    \
-             WITH (batch_size = {size}, max_attempts = {attempts}, timeout_ms = {timeout})"
+        let options = format!(
+            "WITH (batch_size = {size}, max_attempts = {attempts}, timeout_ms = {timeout})"
         );
         let object = Object::new("WEBHOOK", &name);
-        let item = object.created(Kind::Webhook, &format!("ON {kind} {source} {clauses}"));
+        let url = Secret::new(&object, "URL", webhook.text(4));
+        let secret = Secret::new(&object, "SECRET", webhook.text(9));
+        let clauses = format!(
+            "ON {kind} {source} {} {}\n    {options}",
+            url.clause(dump),
+            secret.clause(dump)
+        );
+        let item = reading(object.created(Kind::Webhook, &clauses), &kind, &source);
+        let sql = item.sql.clone();
+        let items = [
+            Some(item.compared_by(&options)),
+            url.item(|text| format!("URL {text}")),
+            secret.item(|text| format!("SECRET {text}")),
+        ];
         out.command(Gap::None, "BEGIN")?;
-        out.define(
-            Gap::None,
-            reading(item, &kind, &source).compared_by(&clauses),
-        )?;
+        out.define_by(Gap::None, &sql, items.into_iter().flatten())?;
         out.set_owner(Gap::None, &object, &owner)?;
         out.command(Gap::After, "COMMIT")?;
         if paused.iter().any(|row| row.text(0) == webhook.text(0)) {

@@ -3,6 +3,8 @@
 //!
 //! A dump records the items of each statement that it writes, and `ndb schema` compares them.
 
+pub mod secret;
+
 use std::collections::HashMap;
 
 use crate::words::list;

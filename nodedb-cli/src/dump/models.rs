@@ -6,7 +6,8 @@ use anyhow::Result;
 use nodedb_types::access::ObjectKind;
 use tokio_postgres::Client;
 
-use super::item::{Item, Kind};
+use super::item::Kind;
+use super::item::secret::{Secret, public_url};
 use super::table::Column;
 use super::{Dump, Gap, Object, Script, access, ask, events, literal, quoted};
 
@@ -56,25 +57,40 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Models> {
         return Ok(out);
     }
     for model in ask(client, "SHOW MODELS WITH SECRETS").await? {
-        let option = |(at, name): (usize, &str)| match (name, model.field(at)?) {
-            ("send_dimensions", value) => (value == "t").then(|| format!("{name} = true")),
-            ("task", "embed") => None,
-            (_, value) => Some(format!("{name} = {}", literal(value))),
-        };
         let object = Object::new("MODEL", &quoted(model.text(0)));
-        let options = Vec::from_iter(OPTIONS.into_iter().filter_map(option)).join(", ");
-        let key = option((11, "api_key"));
-        let more = key
-            .as_ref()
-            .map_or_else(String::new, |key| format!(", {key}"));
-        let sql = format!("CREATE {object} WITH ({options}{more})");
-        let mut items = vec![object.item(Kind::Model, &sql).compared_by(&options)];
-        if let Some(key) = key {
-            // It has no removal, so schema files need not contain the key.
-            let set = format!("ALTER {object} SET ({key})");
-            items.push(Item::property(Kind::Setting, "KEY", &object.key, &set).inline());
-        }
-        out.definitions.define_by(Gap::None, &sql, items)?;
+        let (whole, public) = (model.text(3), public_url(model.text(3)));
+        let url = Secret::new(
+            &object,
+            "URL PARAMETERS",
+            if whole == public { "" } else { whole },
+        );
+        let key = Secret::new(&object, "KEY", model.text(11));
+        let options = |url: &str| {
+            let option = |(at, name): (usize, &str)| match (name, model.field(at)?) {
+                ("send_dimensions", value) => (value == "t").then(|| format!("{name} = true")),
+                ("task", "embed") => None,
+                ("url", _) => Some(format!("url = {url}")),
+                (_, value) => Some(format!("{name} = {}", literal(value))),
+            };
+            Vec::from_iter(OPTIONS.into_iter().filter_map(option)).join(", ")
+        };
+        let written = options(&url.written(dump).unwrap_or_else(|| literal(&public)));
+        let more = key.written(dump).map(|key| format!(", api_key = {key}"));
+        let sql = format!(
+            "CREATE {object} WITH ({written}{})",
+            more.unwrap_or_default()
+        );
+        let items = [
+            Some(
+                object
+                    .item(Kind::Model, &sql)
+                    .compared_by(&options(&literal(&public))),
+            ),
+            url.item(|text| format!("SET (url = {text})")),
+            key.item(|text| format!("SET (api_key = {text})")),
+        ];
+        out.definitions
+            .define_by(Gap::None, &sql, items.into_iter().flatten())?;
         access::write_whole(
             &object,
             model.text(1),

@@ -6,23 +6,30 @@ use anyhow::Result;
 use tokio_postgres::Client;
 
 use super::item::Kind;
+use super::item::secret::Secret;
 use super::{Dump, Gap, Object, Script, ask, literal, quoted};
 
 const TABLES: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(table_name), retention, counters, peers \
      FROM pg_catalog.ndb_synced_tables ORDER BY 1";
 /// Only a superuser sees any.
-const PEERS: &str = "SELECT p.name, connection, key, address, database, enabled \
+const PEERS: &str = "SELECT p.name, connection, key, address, database, url \
      FROM pg_catalog.ndb_peers p LEFT JOIN pg_catalog.ndb_peer_secrets s ON s.name = p.name ORDER BY 1";
 const PEER_TABLES: &str = "SELECT peer, quote_ident(schema_name) || '.' || quote_ident(table_name) \
      FROM pg_catalog.ndb_peer_tables ORDER BY 1, 2";
 
-/// A peer gets its tables last, so that one which is disabled never pulls.
-async fn write_peers(client: &Client, out: &mut Script) -> Result<()> {
+/// A peer gets its tables last, after it was disabled. So a copy of the database pulls nothing unasked.
+async fn write_peers(client: &Client, dump: &Dump, out: &mut Script) -> Result<()> {
     let tables = ask(client, PEER_TABLES).await?;
     for peer in ask(client, PEERS).await? {
         let object = Object::new("PEER", &quoted(peer.text(0)));
         let target = match peer.field(2) {
-            None => format!("CONNECTION {}", literal(peer.text(1))),
+            None => {
+                let with_login = Secret::new(&object, "LOGIN", peer.text(1)).written(dump);
+                format!(
+                    "CONNECTION {}",
+                    with_login.unwrap_or_else(|| literal(peer.text(5)))
+                )
+            }
             Some(key) => {
                 let address = peer
                     .field(3)
@@ -35,12 +42,8 @@ async fn write_peers(client: &Client, out: &mut Script) -> Result<()> {
             }
         };
         out.define(Gap::Before, object.created(Kind::Replaceable, &target))?;
-        if peer.text(5) == "f" {
-            out.define(
-                Gap::None,
-                object.property(Kind::Setting, "STATE", ["DISABLE", "ENABLE"]),
-            )?;
-        }
+        out.comment("Enable this peer only if the database replaces the one that was dumped.")?;
+        out.command(Gap::None, &format!("ALTER {object} DISABLE"))?;
         for table in tables.iter().filter(|own| own.text(0) == peer.text(0)) {
             let what = format!("TABLE {}", table.text(1));
             let item = object.property(
@@ -86,7 +89,7 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
         out.set_options(Gap::After, &Object::new("TABLE", name), &options)?;
     }
     if !dump.no_peers {
-        write_peers(client, &mut out).await?;
+        write_peers(client, dump, &mut out).await?;
     }
     Ok(out)
 }

@@ -15,7 +15,7 @@ use nodedb_files::format::{FileFormat, by_ending};
 use nodedb_files::parquet::values;
 use nodedb_files::text::sample::{Sample, lines};
 use nodedb_files::text::{Codec, decompressed};
-use nodedb_server::data_dir::key::TemporaryCipher;
+use nodedb_server::data_dir::key::StreamCipher;
 
 use super::mapping::{Mapping, MappingOptions, is_missing};
 use super::watch::Progress;
@@ -76,7 +76,7 @@ impl Input {
     }
 }
 
-fn stored(file: File, bytes: u64, cipher: Option<TemporaryCipher>) -> Upload {
+fn stored(file: File, bytes: u64, cipher: Option<StreamCipher>) -> Upload {
     Upload::new(bytes, move |offset, buffer| {
         let read = file.read_exact_at(buffer, offset);
         read.map_err(|error| Failure::new(SqlState::IoError, error.to_string()))?;
@@ -89,7 +89,7 @@ fn stored(file: File, bytes: u64, cipher: Option<TemporaryCipher>) -> Upload {
 
 /// The blocks of a deleted file stay on the disk, and the rows may be meant for an encrypted directory.
 fn encrypted_copy(mut from: impl Read, mut to: File) -> io::Result<Upload> {
-    let (cipher, mut piece, mut bytes) = (TemporaryCipher::random(), Vec::new(), 0);
+    let (cipher, mut piece, mut bytes) = (StreamCipher::random(), Vec::new(), 0);
     while from.by_ref().take(PIECE_BYTES).read_to_end(&mut piece)? > 0 {
         cipher.apply(bytes, &mut piece);
         to.write_all(&piece)?;

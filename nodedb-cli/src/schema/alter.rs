@@ -55,7 +55,12 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
             } else {
                 ""
             };
-            vec![by(format!("ALTER MODEL {name} SET ({body}{reset})"))]
+            // The body lacks the secret parameters of the URL, so a URL that is the same is left alone.
+            let earlier = crate::words::list(&old.body);
+            let mut options = crate::words::list(body);
+            options.retain(|own| !(own.starts_with("url ") && earlier.contains(own)));
+            let options = options.join(", ");
+            vec![by(format!("ALTER MODEL {name} SET ({options}{reset})"))]
         }
         Kind::Collation | Kind::Domain => vec![set_aside(old)],
         Kind::Enum => vec![add_labels(old, new).unwrap_or_else(|| set_aside(old))],

@@ -8,6 +8,7 @@ use serde_json::{Value as Json, json};
 use super::count::Counter;
 use super::step::{Phase, Stage, Step};
 use crate::backfill::update::MARK;
+use crate::dump::item::secret::public_url;
 use crate::fork::rehearsal::seconds;
 use crate::split::{self, Kind};
 use crate::sql_file::RETRY_MARK;
@@ -51,9 +52,13 @@ pub struct Plan(pub Vec<Vec<Graded>>);
 pub fn without_secrets(sql: &str) -> String {
     let (mut shown, mut last) = (String::new(), ["", ""]);
     let is_of_model = sql.starts_with("CREATE MODEL") || sql.starts_with("ALTER MODEL");
+    let is_of_webhook = sql.contains("CREATE WEBHOOK") || sql.contains("ALTER WEBHOOK");
     for token in split::tokens(sql) {
         let is_secret = token.kind == Kind::Text
-            && (last[1] == "SECRET" || is_of_model && last == ["api_key", "="]);
+            && (last[1] == "SECRET"
+                || is_of_webhook && last[1] == "URL"
+                || is_of_model && last == ["api_key", "="]
+                || is_of_model && last == ["url", "="] && public_url(token.text) != token.text);
         shown.push_str(if is_secret { "<hidden>" } else { token.text });
         if !token.is_blank() {
             last = [last[1], token.text];

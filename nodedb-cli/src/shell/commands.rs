@@ -192,7 +192,7 @@ fn create(name: &str) -> Outcome<File> {
     if name.starts_with('|') {
         return refuse("results cannot go to a program\n  Use \\copy … TO PROGRAM.");
     }
-    File::create(path(name)).map_err(|e| cannot("write", &path(name), &e))
+    nodedb_files::modes::create_file(&path(name)).map_err(|e| cannot("write", &path(name), &e))
 }
 
 fn on_or_off(is_on: bool) -> &'static str {

@@ -2,7 +2,7 @@
 //!
 //! The server parses the options and the data. A load is one statement, so it writes all rows or none.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::process::{Child, Stdio};
 
@@ -155,8 +155,8 @@ impl Shell {
                 Endpoint::Inline => Unload::Output,
                 Endpoint::Standard => Unload::Standard,
                 Endpoint::File(name) => {
-                    let (mut options, path) = (OpenOptions::new(), path(name));
-                    let file = options.write(true).create(true).truncate(false).open(&path);
+                    let (mut options, path) = (nodedb_files::modes::private_file(), path(name));
+                    let file = options.create(true).truncate(false).open(&path);
                     Unload::File(file.map_err(|e| cannot("write", &path, &e))?)
                 }
                 Endpoint::Program(line) => Unload::Program(Process::start(line, false)?),

@@ -222,7 +222,9 @@ impl Prompt for Label<'_> {
 /// Whether a text may hold a password, a secret, a token, or a URL with a password.
 fn has_secret(text: &str) -> bool {
     let lower = text.to_lowercase();
-    let names_secret = lower.contains("password") || lower.contains("secret");
+    let names_secret = ["password", "secret", "api_key", "webhook"]
+        .iter()
+        .any(|word| lower.contains(word));
     let has_constant = split::tokens(text).any(|token| token.kind == Kind::Text);
     let has_login = |url: &str| {
         let user = url

@@ -13,6 +13,7 @@
 //!
 //! With [`follow`], a subscription copies the rows instead, and keeps them current.
 
+mod connection;
 mod digest;
 pub mod follow;
 mod postgres;

@@ -3,23 +3,12 @@
 //! The queries of `postgres.sql` write the statements from its catalog. Catalog and rows are read in one transaction at
 //! REPEATABLE READ, so the source may be in use.
 
-use std::sync::Arc;
-
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use futures::TryStreamExt;
-use nodedb_types::role::OWNER;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio_postgres::config::{Host, SslMode};
-use tokio_postgres::{Client, Config, NoTls};
-use tokio_rustls::rustls;
+use tokio_postgres::Client;
 
-use super::{Column, Plan, Sink, Source, Step, Table};
+use super::{Column, Plan, Sink, Source, Step, Table, connection};
 use crate::dump::{Row, ask, told};
-use crate::login;
-
-pub(super) const PORT: u16 = 5432;
-/// The message that asks for TLS: its length and its code.
-const TLS_REQUEST: [u32; 2] = [8, 80_877_103];
 
 /// With an empty search path, all names of users come with their schemas. A server that can refuse views does, because
 /// one may take the name of a sequence.
@@ -53,19 +42,7 @@ impl Postgres {
 
     /// Connects without a transaction.
     pub async fn open(url: &str) -> Result<Postgres> {
-        let (config, server) = configured(url)?;
-        let connected = match config.get_ssl_mode() {
-            SslMode::Require => with_tls(config).await,
-            _ => config
-                .connect(NoTls)
-                .await
-                .map_err(Into::into)
-                .map(|(client, connection)| {
-                    tokio::spawn(connection);
-                    client
-                }),
-        };
-        let client = connected.with_context(|| format!("no connection to {server}"))?;
+        let client = connection::connect(&connection::options(url)?).await?;
         ask(&client, SETTINGS).await?;
         let tables = Vec::new();
         Ok(Postgres { client, tables })
@@ -136,58 +113,6 @@ impl Postgres {
         }
         done
     }
-}
-
-/// Parses a URL into connection settings, and adds the user's stored password. Also returns the server's `host:port`.
-pub(super) fn configured(url: &str) -> Result<(Config, String)> {
-    let mut config: Config = url.parse().context("invalid server address")?;
-    let host = match config.get_hosts().first() {
-        Some(Host::Tcp(host)) => host.clone(),
-        _ => "localhost".to_owned(),
-    };
-    let port = config.get_ports().first().copied().unwrap_or(PORT);
-    let user = config.get_user().unwrap_or(OWNER);
-    let database = config.get_dbname().unwrap_or(user);
-    if config.get_password().is_none()
-        && let Some(password) = login::known(user, database, std::iter::once((&*host, port)))
-    {
-        config.password(password);
-    }
-    Ok((config, format!("{host}:{port}")))
-}
-
-/// The server's certificate must be valid for its name, by the system's authorities or those of `SSL_CERT_FILE`.
-async fn with_tls(mut config: Config) -> Result<Client> {
-    let Some(Host::Tcp(host)) = config.get_hosts().first().cloned() else {
-        bail!("TLS needs a host name");
-    };
-    let port = config.get_ports().first().copied().unwrap_or(PORT);
-    let mut stream = tokio::net::TcpStream::connect((&*host, port)).await?;
-    stream
-        .write_all(TLS_REQUEST.map(u32::to_be_bytes).as_flattened())
-        .await?;
-    if stream.read_u8().await? != b'S' {
-        bail!("the server does not offer TLS");
-    }
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    #[expect(
-        deprecated,
-        reason = "the provider with post-quantum key exchange takes minutes to compile"
-    )]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?;
-    let tls = tls.with_root_certificates(roots);
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(tls.with_no_client_auth()));
-    let stream = connector.connect(host.try_into()?, stream).await?;
-    // The stream is encrypted already.
-    let (client, connection) = config
-        .ssl_mode(SslMode::Disable)
-        .connect_raw(stream, NoTls)
-        .await?;
-    tokio::spawn(connection);
-    Ok(client)
 }
 
 impl Source for Postgres {

@@ -1,5 +1,7 @@
 //! An encrypted data directory through the commands of `ndb`: what its files show, rotations, backups and salvage.
 
+mod privacy;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

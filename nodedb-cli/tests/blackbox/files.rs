@@ -1,5 +1,8 @@
 //! `SELECT … FROM 'file'`: files of the server as tables.
 
+mod buckets;
+mod store;
+
 use std::fs;
 use std::sync::Arc;
 

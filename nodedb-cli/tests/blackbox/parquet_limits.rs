@@ -3,8 +3,12 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::{Compression, Encoding};
+use parquet::file::metadata::KeyValue;
 use parquet::file::properties::{WriterProperties, WriterVersion};
 
 use crate::load::rows;
@@ -57,4 +61,67 @@ async fn pages_are_checked_before_they_are_decoded() {
             assert_eq!(error.code().map(|code| code.code()), Some("XX001"));
         }
     }
+}
+
+/// A flatbuffer with an Arrow schema whose `count` fields are all the same table, which has a name of `name_bytes`.
+fn schema_with_shared_name(count: u32, name_bytes: u32) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut put = |words: &[u32]| bytes.extend(words.iter().flat_map(|word| word.to_le_bytes()));
+    let halves = |low: u32, high: u32| low | high << 16;
+    // The root, and the layout and the table of the message: version 5, and a schema as its header.
+    put(&[
+        16,
+        halves(10, 12),
+        halves(8, 10),
+        halves(4, 0),
+        12,
+        16,
+        halves(4, 1),
+    ]);
+    // The layout and the table of the schema, and its fields.
+    put(&[halves(8, 8), halves(0, 4), 8, 4, count]);
+    (0..count).for_each(|at| put(&[(count - at) * 4 + 12]));
+    // The layout and the table of the field, the same for its type `Utf8`, and its name.
+    put(&[
+        halves(12, 16),
+        halves(4, 0),
+        halves(12, 8),
+        12,
+        20,
+        12,
+        5,
+        halves(4, 4),
+        4,
+        name_bytes,
+    ]);
+    bytes.extend(std::iter::repeat_n(b'a', name_bytes as usize).chain([0; 4]));
+    bytes
+}
+
+#[tokio::test]
+async fn a_small_arrow_schema_does_not_take_the_memory() {
+    let folder = Folder::new("parquet-schema");
+    let server = start(&folder);
+    let (client, path) = (server.connect().await, folder.path().join("a.parquet"));
+    let sql = format!("SELECT a FROM '{}'", path.display());
+    let write = |schema: Vec<u8>| {
+        let column = Arc::new(StringArray::from(vec!["x"])) as ArrayRef;
+        let batch = RecordBatch::try_from_iter([("a", column)]).expect("a batch");
+        let options = ArrowWriterOptions::new().with_skip_arrow_metadata(true);
+        let mut writer = ArrowWriter::try_new_with_options(Vec::new(), batch.schema(), options)
+            .expect("a writer");
+        writer.append_key_value_metadata(KeyValue::new(
+            "ARROW:schema".to_owned(),
+            STANDARD.encode(schema),
+        ));
+        writer.write(&batch).expect("a row");
+        std::fs::write(&path, writer.into_inner().expect("a file")).expect("the file");
+    };
+    write(schema_with_shared_name(1, 1));
+    assert_eq!(rows(&client, &sql).await[0][0].as_deref(), Some("x"));
+    let before = server.peak_bytes();
+    write(schema_with_shared_name(10_000, 50_000));
+    let error = client.simple_query(&sql).await.expect_err("a refusal");
+    assert_eq!(error.code().map(|code| code.code()), Some("XX001"));
+    assert!(server.peak_bytes() < before + (100 << 20));
 }

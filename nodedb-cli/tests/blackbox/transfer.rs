@@ -1,5 +1,7 @@
 //! `ndb import` of whole databases. The source over PostgreSQL's protocol is a second server.
 
+mod tls;
+
 use std::process::Command;
 
 use crate::import::text;

@@ -69,9 +69,27 @@ impl FileSets for LakeFiles {
         Ok(url)
     }
 
-    fn create(&self, location: &str, fields: Vec<Field>) -> Result<Box<dyn FileSetWriter>> {
+    fn create_shared(&self, location: &str) -> Result<()> {
         self.check_writable()?;
-        let folder = Folder::new(&self.stores, location)?;
+        Folder::new(&self.stores, location)?.create_shared()
+    }
+
+    fn set_modes(&self, location: &str, group_reads: bool) -> Result<()> {
+        self.check_writable()?;
+        Folder::new(&self.stores, location)?.set_modes(group_reads)
+    }
+
+    fn create(
+        &self,
+        location: &str,
+        fields: Vec<Field>,
+        is_encrypted: bool,
+    ) -> Result<Box<dyn FileSetWriter>> {
+        self.check_writable()?;
+        let mut folder = Folder::new(&self.stores, location)?;
+        if is_encrypted {
+            folder = folder.encrypted();
+        }
         let mut writer = Writer::new(folder, fields, Sizes::default());
         writer.has_wrong_bounds = self.writes_wrong_bounds;
         Ok(Box::new(writer))
@@ -84,14 +102,14 @@ impl FileSets for LakeFiles {
         pruning: Pruning,
         count: CountBytes,
     ) -> Pieces {
-        match Folder::new(&self.stores, &set.location) {
+        match Folder::of_set(&self.stores, set) {
             Ok(folder) => Box::new(Scan::new(folder, set, fields, pruning, count)),
             Err(failure) => Box::new(std::iter::once(Err(failure))),
         }
     }
 
     fn check(&self, set: &FileSet, reads_all: bool) -> Result<()> {
-        check(Folder::new(&self.stores, &set.location)?, set, reads_all)
+        check(Folder::of_set(&self.stores, set)?, set, reads_all)
     }
 
     fn remove(&self, location: &str) -> Result<()> {

@@ -12,6 +12,7 @@ pub mod format;
 mod iceberg;
 mod lake;
 pub mod location;
+pub mod modes;
 pub mod npy;
 pub mod output;
 pub mod parquet;

@@ -9,7 +9,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use crate::bucket::{OpenBucket, Upload};
 use crate::location::Location;
-use crate::remote;
+use crate::{modes, remote};
 
 /// A file that is written sequentially, on this machine or in a bucket. Dropping this leaves no file behind.
 pub(crate) enum Destination {
@@ -88,7 +88,10 @@ impl Output {
         };
         // The name can be guessed, so another user may have put a link there. If it cannot be removed, the next call fails.
         let _ = std::fs::remove_file(&output.unfinished);
-        let file = File::create_new(&output.unfinished).map_err(|error| output.failure(&error))?;
+        let file = modes::private_file()
+            .create_new(true)
+            .open(&output.unfinished);
+        let file = file.map_err(|error| output.failure(&error))?;
         Ok((output, file))
     }
 

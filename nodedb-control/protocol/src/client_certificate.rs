@@ -148,6 +148,17 @@ fn name_in(mut subject: &[u8]) -> Option<&str> {
     found
 }
 
+/// Returns the `SubjectPublicKeyInfo` of a DER certificate of any version.
+pub(super) fn public_key(mut certificate: &[u8]) -> Option<&[u8]> {
+    let mut signed = element_of(&mut element_of(&mut certificate, SEQUENCE)?, SEQUENCE)?;
+    let fields = std::iter::from_fn(|| {
+        let (whole, (tag, _)) = (signed, element(&mut signed)?);
+        Some((tag, &whole[..whole.len() - signed.len()]))
+    });
+    // The algorithm, the issuer, the validity and the subject are the sequences before it.
+    Some(fields.filter(|(tag, _)| *tag == SEQUENCE).nth(4)?.1)
+}
+
 /// Returns when a DER certificate expires, in microseconds since 1970 (RFC 5280, 4.1.2.5).
 pub(super) fn expiry_us(mut certificate: &[u8]) -> Option<i64> {
     let mut signed = element_of(&mut element_of(&mut certificate, SEQUENCE)?, SEQUENCE)?;

@@ -25,8 +25,8 @@ fn role_name(catalog: &Snapshot, id: RoleId) -> Option<String> {
     catalog.role_by_id(id).map(|role| role.name.to_string())
 }
 
-pub(crate) fn providers(catalog: &Snapshot) -> Rows {
-    let mut rows = Vec::new();
+pub(crate) fn providers(listing: &Listing<'_>) -> Rows {
+    let (catalog, mut rows) = (&listing.catalog, Vec::new());
     for own in catalog.auth_providers() {
         let roles: Vec<String> = own
             .roles
@@ -35,7 +35,7 @@ pub(crate) fn providers(catalog: &Snapshot) -> Rows {
             .collect();
         let key_set = match &own.keys {
             Keys::Set(set) => text(set),
-            Keys::Secret(_) => Value::Null,
+            Keys::Secret(_) | Keys::Hidden => Value::Null,
         };
         rows.push(vec![
             text(&*own.name),
@@ -44,6 +44,7 @@ pub(crate) fn providers(catalog: &Snapshot) -> Rows {
             key_set,
             roles.into(),
             text(&own.role_claim),
+            Value::Bool(listing.worker.node.sessions.consumers.held.admits(own)),
         ]);
     }
     rows

@@ -155,7 +155,7 @@ async fn list(
         EventFunction::ScheduleRuns => listing.runs().await,
         EventFunction::Models => models::models(&listing.catalog, &listing.who, false),
         EventFunction::Embeddings => models::embeddings(&listing.catalog),
-        EventFunction::AuthProviders => Ok(end_users::providers(&listing.catalog)),
+        EventFunction::AuthProviders => Ok(end_users::providers(&listing)),
         EventFunction::AuthSecrets => Ok(end_users::secrets(&listing)),
         EventFunction::RestrictedAccess => Ok(end_users::opened(&listing.catalog)),
         EventFunction::Budgets => Ok(end_users::budgets(&listing.catalog, &listing.worker.node)),

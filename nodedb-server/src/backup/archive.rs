@@ -30,6 +30,10 @@ use crate::bucket::receive;
 const LAST_ROUND_MAX: Duration = Duration::from_secs(10);
 /// How long a server that stops waits for the archive's cancelled threads. Only a folder that hangs takes so long.
 const STOP_MAX: Duration = Duration::from_secs(1);
+/// How long the first write is repeated before the log says that the archive cannot be written.
+const PROBE_TIME: Duration = Duration::from_secs(1);
+/// How long the start of a single server waits for that write. The node of a cluster has other work, and does not wait.
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The pause before a failed round is repeated, unless the interval is shorter. It doubles with each failure.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The pause before a failed base is taken again. It doubles with each failure, up to [`CLEANUP_EVERY`].
@@ -84,7 +88,18 @@ impl Archive {
             cleaned: None,
             warned: None,
         };
-        spawn(move || archiver.run(&received))?;
+        let (probing, probed) = mpsc::channel::<()>();
+        spawn(move || {
+            archiver.probe();
+            drop(probing);
+            archiver.run(&received);
+        })?;
+        if node.is_none() && probed.recv_timeout(PROBE_WAIT_MAX) == Err(RecvTimeoutError::Timeout) {
+            tracing::error!(
+                detail = "its storage does not answer",
+                "the archive cannot be written"
+            );
+        }
         Ok(Archive { orders, cancelled })
     }
 
@@ -187,6 +202,22 @@ struct Archiver {
 }
 
 impl Archiver {
+    /// Logs at once if nothing can be written. A round would first wait long for the store to return.
+    fn probe(&self) {
+        let own = self.node.map(|id| self.storage.of_node(id));
+        let storage = own.as_ref().unwrap_or(&self.storage);
+        if let Err(failure) = storage.probe(&self.backups.source.data_dir, PROBE_TIME)
+            && check_wanted(&storage.cancelled).is_ok()
+        {
+            tracing::error!(
+                code = failure.sqlstate(),
+                detail = failure.message(),
+                hint = failure.hint(),
+                "the archive cannot be written"
+            );
+        }
+    }
+
     fn run(mut self, orders: &Receiver<Order>) {
         // The next round is due one interval after `since`, or after `pause_max` if that is shorter.
         let (mut since, mut pause_max, mut failures) = (Instant::now(), Duration::ZERO, 0);

@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use bytes::Bytes;
 use nodedb_data::backup::contents::CONTENTS;
@@ -117,6 +118,22 @@ impl Storage {
                 let prefix = self.prefix(url)?;
                 prefix.check_conditions()?;
                 Ok(self.with_keys(prefix))
+            }
+        }
+    }
+
+    /// Fails unless a file can be written here. A bucket that is away is tried only for `time_max`.
+    pub(super) fn probe(&self, data_dir: &Path, time_max: Duration) -> Result<()> {
+        match &self.location {
+            Location::Local(path) => {
+                let (path, _lock) = open_target(path, data_dir)?;
+                let allowed = rustix::fs::access(&path, rustix::fs::Access::WRITE_OK);
+                allowed.map_err(|e| data_dir::io("cannot write", &path, &e.into()))
+            }
+            Location::Bucket(url) => {
+                let bucket = self.prefix(url)?.bucket.trying_for(time_max);
+                let key = url.key_of(&format!("{CONTENTS}.probe"));
+                bucket.put(&key, Bytes::from_static(b"probe\n"))
             }
         }
     }

@@ -18,7 +18,7 @@ impl Served {
     /// Publishes a URL. Returns `None` if that fails, because a full disk must not prevent a start.
     pub fn publish(data_dir: &Path, url: &str) -> Option<Served> {
         let path = data_dir.join(NAME);
-        let mut file = File::create(&path).ok()?;
+        let mut file = nodedb_files::modes::create_file(&path).ok()?;
         file.write_all(url.as_bytes()).ok()?;
         file.try_lock().ok()?;
         Some(Served {

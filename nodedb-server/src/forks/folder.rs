@@ -246,7 +246,7 @@ pub(super) fn link_models(from: &Path, to: &Path) -> io::Result<()> {
         });
     }
     if from.is_dir() {
-        fs::create_dir(to)?;
+        nodedb_files::modes::create_folders(to)?;
         for entry in fs::read_dir(from)? {
             let name = entry?.file_name();
             // A download that is not complete has such a name.

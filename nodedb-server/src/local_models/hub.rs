@@ -161,8 +161,10 @@ async fn get(http: &Http, mut url: String, file: &str) -> Result<Vec<u8>> {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    path.parent().map(std::fs::create_dir_all).transpose()?;
-    let mut file = std::fs::File::create(path)?;
+    path.parent()
+        .map(nodedb_files::modes::create_folders)
+        .transpose()?;
+    let mut file = nodedb_files::modes::create_file(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }

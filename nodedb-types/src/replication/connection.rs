@@ -1,9 +1,11 @@
-//! The connection string of a subscription, in both forms of libpq: a URL, or `keyword=value` pairs.
+//! The connection string of a PostgreSQL, for subscriptions and imports, in both forms of libpq: a URL, or
+//! `keyword=value` pairs.
 //!
 //! It may contain a password, also in a wrong place. So no error quotes a part of it that is not a known keyword.
 
 use std::collections::BTreeMap;
 
+use crate::secret::Secret;
 use crate::{Failure, Result, SqlState};
 
 const DEFAULT_PORT: u16 = 5432;
@@ -13,7 +15,7 @@ const DEFAULT_TIMEOUT_SECONDS: u32 = 30;
 const IGNORED: &str = "client_encoding fallback_application_name keepalives keepalives_count keepalives_idle \
     keepalives_interval load_balance_hosts replication sslcompression sslsni tcp_user_timeout";
 const UNSUPPORTED: &str = "gssdelegation gssencmode gsslib hostaddr krbsrvname passfile require_auth requirepeer \
-    service ssl_max_protocol_version ssl_min_protocol_version sslcert sslcertmode sslcrl sslcrldir sslkey \
+    service ssl_max_protocol_version ssl_min_protocol_version sslcertmode sslcrl sslcrldir \
     sslnegotiation sslpassword target_session_attrs";
 /// Values that ask for nothing of a keyword that is not supported.
 const HARMLESS: [(&str, &str); 5] = [
@@ -49,17 +51,26 @@ pub struct Address {
     pub port: u16,
 }
 
-/// A parsed connection string. It has no `Debug`, which would show the password.
+impl Address {
+    /// Whether the host is the folder of a Unix socket.
+    pub fn is_socket(&self) -> bool {
+        self.host.starts_with('/')
+    }
+}
+
+/// A parsed connection string.
 #[derive(Clone)]
 pub struct ConnectionString {
     /// They are tried in this order. There is at least one.
     pub addresses: Vec<Address>,
     pub user: String,
-    pub password: Option<String>,
+    pub password: Option<Secret>,
     pub database: String,
     pub ssl_mode: SslMode,
     /// A PEM file with the trusted authorities. `None` stands for those of the system.
     pub root_certificate: Option<String>,
+    /// The PEM files of the client's certificate and of its key.
+    pub identity: Option<[String; 2]>,
     pub channel_binding: ChannelBinding,
     pub timeout_seconds: u32,
     pub application_name: Option<String>,
@@ -145,15 +156,19 @@ fn pairs_of_keywords(text: &str) -> Result<Pairs> {
     Ok(pairs)
 }
 
+fn needs_host() -> Failure {
+    Failure::unsupported("a subscription over a Unix socket")
+        .with_hint("Give the name or the address of a host.")
+}
+
 fn addresses(hosts: &str, ports: &str) -> Result<Vec<Address>> {
     let (count, ports) = (hosts.split(',').count(), Vec::from_iter(ports.split(',')));
     if ports.len() != 1 && ports.len() != count {
         return Err(invalid("the numbers of hosts and ports differ"));
     }
     let address = |(host, port): (&str, &&str)| {
-        if host.is_empty() || host.starts_with(['/', '@']) {
-            let failure = Failure::unsupported("a subscription over a Unix socket");
-            return Err(failure.with_hint("Give the name or the address of a host."));
+        if host.is_empty() || host.starts_with('@') {
+            return Err(needs_host());
         }
         let port = match *port {
             "" => DEFAULT_PORT,
@@ -183,15 +198,27 @@ fn check_others(pairs: &Pairs) -> Result<()> {
 }
 
 impl ConnectionString {
-    /// Fails with 42601 if the text is malformed, and with 0A000 for what only libpq can do. Unlike libpq, it takes no
-    /// default from the environment.
+    /// Parses the string of a subscription. It takes no default from the environment, and refuses Unix sockets.
     pub fn parse(text: &str) -> Result<ConnectionString> {
+        let own = ConnectionString::parse_with(text, Vec::new())?;
+        if own.addresses.iter().any(Address::is_socket) {
+            return Err(needs_host());
+        }
+        Ok(own)
+    }
+
+    /// Fails with 42601 if the text is malformed, and with 0A000 for what only libpq can do. A keyword that the text lacks
+    /// has its first value in `defaults`.
+    pub fn parse_with(text: &str, defaults: Vec<(&str, String)>) -> Result<ConnectionString> {
         let url = text.strip_prefix("postgresql://");
         let mut pairs = match url.or_else(|| text.strip_prefix("postgres://")) {
             Some(rest) => pairs_of_url(rest)?,
             None => pairs_of_keywords(text)?,
         };
         pairs.retain(|_, value| !value.is_empty());
+        for (keyword, value) in defaults.into_iter().filter(|(_, value)| !value.is_empty()) {
+            pairs.entry(keyword.to_owned()).or_insert(value);
+        }
         let mut take = |keyword: &str| pairs.remove(keyword);
         let (hosts, ports) = (take("host"), take("port"));
         let (user, database) = (take("user"), take("dbname"));
@@ -217,7 +244,12 @@ impl ConnectionString {
             Some(Ok(seconds)) => seconds,
             Some(Err(_)) => return Err(invalid("connect_timeout is malformed")),
         };
-        let (password, options) = (take("password"), take("options"));
+        let identity = match (take("sslcert"), take("sslkey")) {
+            (Some(certificate), Some(key)) => Some([certificate, key]),
+            (Some(_), None) => return Err(invalid("sslcert needs sslkey")),
+            (None, _) => None,
+        };
+        let (password, options) = (take("password").map(Secret), take("options"));
         let application_name = take("application_name");
         check_others(&pairs)?;
         let addresses = addresses(&hosts.unwrap_or_default(), &ports.unwrap_or_default())?;
@@ -229,11 +261,66 @@ impl ConnectionString {
             password,
             ssl_mode,
             root_certificate: roots.filter(|path| path != "system"),
+            identity,
             channel_binding,
             timeout_seconds,
             application_name,
             options,
         })
+    }
+
+    /// Returns `keyword='value'` pairs that mean the same. They have the password, if there is one.
+    pub fn to_text(&self) -> String {
+        let each = |part: fn(&Address) -> String| {
+            Vec::from_iter(self.addresses.iter().map(part)).join(",")
+        };
+        let ssl_mode = match self.ssl_mode {
+            SslMode::Disable => Some("disable"),
+            SslMode::Prefer => None,
+            SslMode::Require => Some("require"),
+            SslMode::VerifyCa => Some("verify-ca"),
+            SslMode::VerifyFull => Some("verify-full"),
+        };
+        let channel_binding = match self.channel_binding {
+            ChannelBinding::Disable => Some("disable"),
+            ChannelBinding::Prefer => None,
+            ChannelBinding::Require => Some("require"),
+        };
+        let identity = |at: usize| self.identity.as_ref().map(|files| files[at].clone());
+        let timeout = Some(self.timeout_seconds).filter(|own| *own != DEFAULT_TIMEOUT_SECONDS);
+        let pairs = [
+            ("host", Some(each(|own| own.host.clone()))),
+            ("port", Some(each(|own| own.port.to_string()))),
+            ("user", Some(self.user.clone())),
+            ("dbname", Some(self.database.clone())),
+            ("password", self.password.as_ref().map(|own| own.0.clone())),
+            ("sslmode", ssl_mode.map(str::to_owned)),
+            ("sslrootcert", self.root_certificate.clone()),
+            ("sslcert", identity(0)),
+            ("sslkey", identity(1)),
+            ("channel_binding", channel_binding.map(str::to_owned)),
+            ("connect_timeout", timeout.map(|own| own.to_string())),
+            ("application_name", self.application_name.clone()),
+            ("options", self.options.clone()),
+        ];
+        let pair = |(keyword, value): (&str, Option<String>)| {
+            let value = value?.replace('\\', "\\\\").replace('\'', "\\'");
+            Some(format!("{keyword}='{value}'"))
+        };
+        Vec::from_iter(pairs.into_iter().filter_map(pair)).join(" ")
+    }
+
+    /// Returns a connection string without its password.
+    pub fn without_password(text: &str) -> String {
+        match ConnectionString::parse(text) {
+            Ok(own) if own.password.is_none() => text.to_owned(),
+            Ok(own) => ConnectionString {
+                password: None,
+                ..own
+            }
+            .to_text(),
+            Err(_) => String::new(),
+        }
     }
 
     /// Returns `host:port/database`, which has no secret.
@@ -258,9 +345,9 @@ mod tests {
             "postgres://ann:a%20b'%2F@db1,[::1]:6000/shop?sslmode=require&keepalives=1",
             r"host = db1,::1 port=,6000 user=ann password='a b\'/' dbname=shop sslmode=require",
         ] {
-            let own = parsed(text);
+            let own = parsed(&parsed(text).to_text());
             assert_eq!(own.source(), "db1:5432,::1:6000/shop");
-            assert_eq!(own.password.as_deref(), Some("a b'/"));
+            assert_eq!(own.password, Some(Secret("a b'/".to_owned())));
             assert_eq!((&*own.user, own.ssl_mode), ("ann", SslMode::Require));
         }
     }

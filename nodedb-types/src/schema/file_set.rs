@@ -6,6 +6,7 @@
 use serde_json::{Value as Json, json};
 
 use crate::access::Access;
+use crate::secret::Secret;
 use crate::{Collection, CollectionId, DataType, Failure, RelationName, Result, SqlState};
 
 /// The name of the tablespace that stands for the data directory.
@@ -21,6 +22,31 @@ pub struct Tablespace {
     /// How long the files of cold rows stay after no table names them, in seconds. `None` means forever.
     pub keep_seconds: Option<u64>,
     pub access: Access,
+    pub sharing: Sharing,
+}
+
+/// The options of a tablespace that let others read its files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Sharing {
+    /// Whether the operating system's group of the files can read them.
+    pub group_reads: bool,
+    /// Whether an encrypted node may write the plain files of Iceberg tables.
+    pub has_plain_iceberg: bool,
+}
+
+impl Sharing {
+    pub const GROUP_READ: &str = "group_read";
+    pub const PLAIN_ICEBERG: &str = "plain_iceberg";
+
+    /// Iterates over the names of the options that are on.
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
+        let all = [
+            (Self::GROUP_READ, self.group_reads),
+            (Self::PLAIN_ICEBERG, self.has_plain_iceberg),
+        ];
+        all.into_iter()
+            .filter_map(|(name, is_on)| is_on.then_some(name))
+    }
 }
 
 /// What the catalog knows of a file set. The list of its files is stored beside them, so this stays small.
@@ -36,26 +62,35 @@ pub struct FileSet {
     pub bytes: u64,
     /// The checksum of the list of files. That list has the checksums of everything else (H5).
     pub checksum: u64,
+    /// The key of an encrypted set, in hexadecimal digits. It is in the catalog, so backups and replicas have it.
+    pub key: Option<Secret>,
 }
 
 impl FileSet {
     /// Returns the form in which rows of the catalog store a file set.
     pub fn to_json(&self) -> Json {
         let checksum = format!("{:016x}", self.checksum);
-        json!([
-            self.location,
-            self.fields,
-            self.rows,
-            self.files,
-            self.bytes,
-            checksum
-        ])
+        let mut parts = vec![
+            json!(self.location),
+            json!(self.fields),
+            json!(self.rows),
+            json!(self.files),
+            json!(self.bytes),
+            json!(checksum),
+        ];
+        parts.extend(self.key.as_ref().map(|key| json!(key.0)));
+        parts.into()
     }
 
     /// The inverse of [`FileSet::to_json`]. Returns `None` if the value is malformed.
     pub fn from_json(stored: &Json) -> Option<FileSet> {
+        let (parts, key) = match stored.as_array()?.split_at_checked(6)? {
+            (parts, []) => (parts, None),
+            (parts, [key]) => (parts, Some(Secret(key.as_str()?.to_owned()))),
+            _ => return None,
+        };
         let (location, fields, rows, files, bytes, checksum): (_, _, _, _, _, String) =
-            serde_json::from_value(stored.clone()).ok()?;
+            serde_json::from_value(parts.into()).ok()?;
         let checksum = u64::from_str_radix(&checksum, 16).ok()?;
         Some(FileSet {
             location,
@@ -64,6 +99,7 @@ impl FileSet {
             files,
             bytes,
             checksum,
+            key,
         })
     }
 }

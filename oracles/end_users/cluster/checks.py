@@ -167,5 +167,6 @@ def check_backup(cluster, rules, is_sample):
     cluster.steadily(lambda: sql(cluster.others()[0], f"BACKUP TO '{cluster.folder}/backup'"))
     cluster.ndb("restore", "backup", "--data-dir", name)
     restored = cluster.serve(name)
+    sql(restored, "ALTER AUTH PROVIDER login ENABLE")
     check_all(cluster, rules, [restored], is_sample)
     restored.kill()

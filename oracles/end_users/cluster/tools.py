@@ -53,6 +53,7 @@ def check_template(cluster, rules, has_plan):
     """A copy has the definitions of its template. With `has_plan`, `ndb schema apply` then adds a mask to it."""
     node, copy = cluster.others()[-1], f"copy{next(cluster.numbers)}"
     sql(node, f"CREATE DATABASE {copy} TEMPLATE {DATABASE}")
+    sql(node, "ALTER AUTH PROVIDER login ENABLE", copy)
     answers = rules.reads("bob")
     if has_plan:
         url = ["--url", node.url(copy)]

@@ -25,7 +25,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("nodedb-sql", "types"),
     ("nodedb-sync", ""),
     ("nodedb-expr", "types bridge sql"),
-    ("nodedb-files", "types expr"),
+    ("nodedb-files", "types encryption expr"),
     ("nodedb-planner", "types bridge expr"),
     ("nodedb-executor", "types bridge encryption expr planner"),
     ("nodedb-pg-catalog", "types bridge sql expr planner"),

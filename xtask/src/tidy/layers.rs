@@ -51,7 +51,7 @@ const ORDERS: &[(&str, &str)] = &[
          shard verify backup salvage emit set core",
     ),
     ("nodedb-data/reactor", "pace executor io"),
-    ("nodedb-encryption", "key xts file sealed temporary"),
+    ("nodedb-encryption", "key xts file sealed stream"),
     ("nodedb-control/dispatch", "collect route disk_quota"),
     (
         "nodedb-event",
@@ -66,7 +66,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-control/files",
-        "location bucket text format parquet remote output npy table file_set iceberg lake",
+        "location bucket modes text format parquet remote output npy table file_set iceberg lake",
     ),
     (
         "bindings/ffi",
@@ -111,7 +111,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-types",
-        "comment id limits quote name simd sqlstate threshold untrusted_json yield_point access failure acl \
+        "comment id limits quote name secret simd sqlstate threshold untrusted_json yield_point access failure acl \
          budget heap database datetime wall_time lineage delimited notice scram access_token geo numeric \
          role_budget role value arrow_map audit schema index_limit replication sequence wire",
     ),

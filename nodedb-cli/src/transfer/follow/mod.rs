@@ -15,9 +15,9 @@ use std::io::Write;
 
 use anyhow::{Context, Result, bail};
 use nodedb_types::quote::quoted;
-use tokio_postgres::config::{Host, SslMode};
+use nodedb_types::replication::connection::Address;
 
-use super::postgres::{PORT, Postgres, configured};
+use super::postgres::Postgres;
 use super::target::Target;
 use super::{Plan, Report, Source, Step, Table};
 use crate::dump::literal;
@@ -36,7 +36,7 @@ pub async fn start(source_url: &str, url: Option<&str>) -> Result<Exit> {
         Some(found) => (found, Report::default()),
         None => {
             check(&source).await?;
-            let connection = connection(source_url, &source).await?;
+            let connection = connection(source_url)?;
             let slot = format!("{SLOT_PREFIX}{:08x}", getrandom::u32()?);
             let new = Subscription { name, slot };
             let report = publish_and_subscribe(&new, &connection, &mut source, &target).await?;
@@ -86,36 +86,12 @@ async fn check(source: &Postgres) -> Result<()> {
 }
 
 /// The connection string with which the server logs in to the source as this command has.
-async fn connection(url: &str, source: &Postgres) -> Result<String> {
-    let (config, _) = configured(url)?;
-    let Some(Host::Tcp(host)) = config.get_hosts().first() else {
+fn connection(url: &str) -> Result<String> {
+    let options = super::connection::options(url)?;
+    if options.addresses.iter().any(Address::is_socket) {
         bail!("the server reaches the source over TCP, so its URL needs a host name");
-    };
-    let port = config.get_ports().first().unwrap_or(&PORT).to_string();
-    let login = source
-        .ask("SELECT session_user, current_database()")
-        .await?;
-    let login = login.first().context("the source names no user")?;
-    let password = config.get_password().map(String::from_utf8_lossy);
-    let ssl_mode = match config.get_ssl_mode() {
-        // This command has checked the certificate, so the server must not accept less.
-        SslMode::Require => Some("verify-full"),
-        SslMode::Disable => Some("disable"),
-        _ => None,
-    };
-    let fields = [
-        ("host", Some(host.as_str())),
-        ("port", Some(port.as_str())),
-        ("user", login.field(0)),
-        ("dbname", login.field(1)),
-        ("password", password.as_deref()),
-        ("sslmode", ssl_mode),
-    ];
-    let field = |(key, value): (&str, Option<&str>)| {
-        let value = value?.replace('\\', "\\\\").replace('\'', "\\'");
-        Some(format!("{key}='{value}'"))
-    };
-    Ok(Vec::from_iter(fields.into_iter().filter_map(field)).join(" "))
+    }
+    Ok(options.to_text())
 }
 
 /// Creates the publication, and drops it again unless a subscription uses it in the end.

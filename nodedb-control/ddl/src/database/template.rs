@@ -9,8 +9,10 @@ use std::sync::Arc;
 use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{OnConflict, OutputColumn, RowAction, RowWrite};
 use nodedb_bridge::request::Statement;
+use nodedb_transaction::catalog::object::Object;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::{Snapshot, system};
+use nodedb_transaction::node::ledger::PRIVACY_VERSION;
 use nodedb_transaction::persist::store;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::name::PUBLIC;
@@ -51,7 +53,7 @@ pub(super) async fn copy(
     for object in template
         .all_objects()
         .filter(|object| !object.header().name.is_temporary() && !events.has(object))
-        .filter(|object| !matches!(object, nodedb_transaction::catalog::object::Object::Slot(_)))
+        .filter(|object| !matches!(object, Object::Slot(_)))
     {
         names.extend(
             object
@@ -60,7 +62,13 @@ pub(super) async fn copy(
                 .is_relation()
                 .then(|| object.header().name.clone()),
         );
-        object::insert(ddl, object.clone()).await?;
+        let mut object = object.clone();
+        if let Object::AuthProvider(provider) = &mut object {
+            // The template's end users must not log in to the copy unasked.
+            ddl.require_cluster_version(PRIVACY_VERSION, "copying an auth provider")?;
+            Arc::make_mut(provider).is_enabled = false;
+        }
+        object::insert(ddl, object).await?;
     }
     let tables: Vec<_> = template
         .all_collections()

@@ -76,7 +76,7 @@ pub(crate) async fn write(
 }
 
 /// Like [`write`], for the rows at an earlier `moment` if that is given. Fails with 40001 if the table has been dropped or
-/// altered since.
+/// altered since. The files of a moment are a copy for Iceberg, and so are never encrypted.
 pub(crate) async fn write_at(
     ddl: &DdlContext,
     moment: Option<&Moment>,
@@ -127,9 +127,13 @@ async fn copy(
     let run_as = RunAs::role_of(&context).with_table(&table.name);
     let plan = run_as.plan_over(catalog, &mut context, &query, Vec::new())?;
     let (worker, deadline) = (ddl.worker(), &ddl.context.deadline);
+    let is_encrypted = moment.is_none() && worker.node.ledger.setup()?.is_encrypted;
     let mut memory = Charge::new(context.account());
     memory.add(fields.len() * ENCODER_BYTES)?;
-    let mut writer = worker.node.file_sets()?.create(location, fields)?;
+    let mut writer = worker
+        .node
+        .file_sets()?
+        .create(location, fields, is_encrypted)?;
     let (mut batches, mut done) = (read::start(context, plan).await?, 0);
     while let Some(batch) = batches.next().await {
         let batch = batch?;

@@ -31,6 +31,7 @@ pub async fn begin(
     purpose: Purpose,
     table: &Collection,
 ) -> Result<String> {
+    super::protection::check(ddl, tablespace, purpose)?;
     let node = &ddl.worker().node;
     let (writer, id) = (node.ledger.setup()?.writer, u128::from_le_bytes(random()?));
     let mut entry = Entry {
@@ -59,6 +60,7 @@ pub async fn begin(
         entry.is_committed = true;
         write(ddl, &entry).await?;
     }
+    super::protection::prepare(ddl, tablespace, &entry.location).await?;
     Ok(entry.location)
 }
 

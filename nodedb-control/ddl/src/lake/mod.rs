@@ -3,4 +3,5 @@
 pub(crate) mod export;
 pub mod iceberg;
 pub mod ledger;
+pub mod protection;
 pub mod sweep;

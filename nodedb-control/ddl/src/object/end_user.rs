@@ -8,6 +8,8 @@ use nodedb_sql::statement::grant::Objects;
 use nodedb_transaction::catalog::model::invalid;
 use nodedb_transaction::catalog::object::{AuthProvider, Kind, Object};
 use nodedb_transaction::catalog::stream;
+use nodedb_transaction::node::ledger::PRIVACY_VERSION;
+use nodedb_transaction::persist::restored;
 use nodedb_types::access::{Access, Part};
 use nodedb_types::limits::KEY_SET_BYTES_MAX;
 use nodedb_types::role::{Right, Role};
@@ -74,18 +76,25 @@ pub async fn run(
                 keys: Keys::Set(String::new()),
                 roles: Vec::new(),
                 role_claim: "role".to_owned(),
+                is_enabled: true,
                 // It belongs to the built-in superuser, so it never passes to an ordinary role.
                 access: Access::default(),
             };
+            let id = blank.id;
             super::insert(ddl, configured(ddl, blank, *clauses, stop).await?).await?;
+            restored::resume(ddl.worker(), id).await?;
         }
         EndUserStatement::AlterProvider { name, clauses } => {
             let name = RelationName::new("", fold(&name)?);
             if let Object::AuthProvider(old) =
                 owned::require_own(ddl, Kind::AuthProvider, &name, stop).await?
             {
+                let (id, enables) = (old.id, clauses.is_enabled == Some(true));
                 let new = configured(ddl, Arc::unwrap_or_clone(old), *clauses, stop).await?;
                 super::replace(ddl, new).await?;
+                if enables {
+                    restored::resume(ddl.worker(), id).await?;
+                }
             }
         }
         EndUserStatement::Budget {
@@ -116,7 +125,14 @@ async fn configured(
 ) -> Result<Object> {
     own.issuer = clauses.issuer.unwrap_or(own.issuer);
     own.audience = clauses.audience.unwrap_or(own.audience);
-    own.keys = clauses.keys.unwrap_or(own.keys);
+    own.keys = match (clauses.keys, own.keys) {
+        (None, old) | (Some(Keys::Hidden), old @ Keys::Secret(_)) => old,
+        (Some(new), _) => new,
+    };
+    own.is_enabled = clauses.is_enabled.unwrap_or(own.is_enabled);
+    if !own.is_enabled || own.keys == Keys::Hidden {
+        ddl.require_cluster_version(PRIVACY_VERSION, "an auth provider that accepts no tokens")?;
+    }
     if let Keys::Set(text) = &mut own.keys {
         // The first character tells a key set from a URL.
         *text = text.trim().to_owned();
@@ -146,7 +162,7 @@ async fn configured(
                 "the secret must have at least {SECRET_BYTES_MIN} bytes"
             )));
         }
-        Keys::Secret(_) => {}
+        Keys::Secret(_) | Keys::Hidden => {}
         Keys::Set(set) if set.starts_with('{') => check_key_set(set)?,
         Keys::Set(url) => ddl
             .worker()

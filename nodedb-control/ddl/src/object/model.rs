@@ -38,6 +38,9 @@ pub async fn run(ddl: &DdlContext, statement: ModelStatement, stop: &mut Stop) -
             let before = changed.options.clone();
             let outcome = configure(ddl, &mut changed.options, &given, stop).await?;
             check_same_vectors(ddl, &name, &before, &changed.options)?;
+            if before.url != changed.options.url {
+                check_own_texts(ddl, &changed)?;
+            }
             let keeps_key =
                 before.api_key.is_some() && given.iter().all(|(name, _)| name != "api_key");
             if keeps_key && before.url != changed.options.url && !ddl.who().is_superuser {
@@ -188,6 +191,27 @@ fn check_options_for_task(options: &Options) -> Result<()> {
         }
         _ => return Ok(()),
     }))
+}
+
+/// Fails with 42501 if a new URL would get the texts of a table that the current role does not own.
+fn check_own_texts(ddl: &DdlContext, model: &Model) -> Result<()> {
+    let (catalog, who) = (ddl.catalog(), ddl.who());
+    let mut using = catalog
+        .all_embeddings()
+        .filter(|(_, own)| own.model == model.id);
+    let Some((table, _)) = using.find(|(table, _)| !table.access.is_owned_by(&who)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "cannot change url of model {}, because a table of another role uses it",
+        model.name
+    );
+    Err(Failure::new(SqlState::InsufficientPrivilege, message)
+        .with_detail(format!(
+            "The new endpoint would get the texts of table {}.",
+            table.name
+        ))
+        .with_hint("Ask a superuser, or create another model."))
 }
 
 /// Fails with 2BP01 if a column would hold the vectors of two models, whose distances mean nothing.

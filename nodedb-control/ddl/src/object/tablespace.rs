@@ -10,13 +10,13 @@ use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::datetime::parse_interval;
-use nodedb_types::file_set::{DEFAULT_TABLESPACE, Tablespace};
+use nodedb_types::file_set::{DEFAULT_TABLESPACE, Sharing, Tablespace};
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::Ident;
 
 use crate::attempt::Definition;
 use crate::change::{DdlContext, Outcome, duplicate};
-use crate::lake::ledger;
+use crate::lake::{ledger, protection};
 use crate::object::{self, owned};
 use crate::stop::Stop;
 
@@ -36,7 +36,7 @@ pub async fn run(
         } => {
             let mut new = define(ddl, name, owner.as_ref(), &location, stop).await?;
             for (option, value) in &options {
-                set(&mut new, option, Some(value))?;
+                set(ddl, &mut new, option, Some(value))?;
             }
             let warning = ledger::warn_of_keep(ddl, &new);
             object::insert(ddl, Object::Tablespace(Arc::new(new))).await?;
@@ -49,14 +49,14 @@ pub async fn run(
         Action::Set(options) => {
             let mut changed = lock_own(ddl, &name, stop).await?;
             for (option, value) in &options {
-                set(&mut changed, option, Some(value))?;
+                set(ddl, &mut changed, option, Some(value))?;
             }
             changed
         }
         Action::Reset(options) => {
             let mut changed = lock_own(ddl, &name, stop).await?;
             for option in &options {
-                set(&mut changed, option, None)?;
+                set(ddl, &mut changed, option, None)?;
             }
             changed
         }
@@ -132,14 +132,23 @@ async fn define(
         location,
         keep_seconds: None,
         access: Access::of(owner),
+        sharing: Sharing::default(),
     })
 }
 
 /// Sets an option, or resets it if `value` is `None`.
-fn set(tablespace: &mut Tablespace, option: &str, value: Option<&String>) -> Result<()> {
+fn set(
+    ddl: &DdlContext,
+    tablespace: &mut Tablespace,
+    option: &str,
+    value: Option<&String>,
+) -> Result<()> {
+    if protection::set_option(ddl, tablespace, option, value)? {
+        return Ok(());
+    }
     if option != KEEP {
         return Err(invalid(format!("unrecognized parameter \"{option}\""))
-            .with_hint("The only parameter of a tablespace is keep."));
+            .with_hint("A tablespace has the parameters keep, group_read and plain_iceberg."));
     }
     let seconds = |text: &String| {
         let span_us = parse_interval(text).ok()?.span();

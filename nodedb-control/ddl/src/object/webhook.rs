@@ -17,6 +17,7 @@ use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::webhook::{Options, Secret, Webhook};
 use nodedb_transaction::execute::topic;
 use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::ledger::PRIVACY_VERSION;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::limits::WEBHOOKS_MAX;
 use nodedb_types::{CommitTs, Failure, RelationName, Result, SqlState};
@@ -88,19 +89,22 @@ async fn create(
         id,
         name,
         source,
-        url: String::new(),
+        url: Default::default(),
         secret: Secret(Vec::new()),
         options: Options::default(),
         access: Access::of(who.role),
     };
     configure(ddl, &mut webhook, delivery)?;
+    if !webhook.is_complete() {
+        ddl.require_cluster_version(PRIVACY_VERSION, "HIDDEN")?;
+    }
     consumer::set_position(ddl, id, end_of(ddl.worker(), &ddl.catalog(), source).await?).await?;
     super::insert(ddl, Object::Webhook(Arc::new(webhook))).await
 }
 
 fn configure(ddl: &DdlContext, webhook: &mut Webhook, delivery: Delivery) -> Result<()> {
-    if let Some(url) = delivery.url {
-        if url.len() > URL_BYTES_MAX {
+    if let Some(url) = delivery.url.flatten() {
+        if url.0.len() > URL_BYTES_MAX {
             let message = format!("a webhook URL can have at most {URL_BYTES_MAX} bytes");
             return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
         }
@@ -109,11 +113,11 @@ fn configure(ddl: &DdlContext, webhook: &mut Webhook, delivery: Delivery) -> Res
             .sessions
             .consumers
             .outbound()?
-            .check(&url)?;
+            .check(&url.0)?;
         webhook.url = url;
     }
-    if let Some(secret) = delivery.secret {
-        webhook.secret = Secret::parse(&secret)?;
+    if let Some(secret) = delivery.secret.flatten() {
+        webhook.secret = Secret::parse(&secret.0)?;
     }
     delivery
         .options

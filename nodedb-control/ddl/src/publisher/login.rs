@@ -92,7 +92,7 @@ impl Publisher {
         if options.channel_binding == ChannelBinding::Require && binding.is_none() {
             return Err(refused("the publisher does not offer channel binding"));
         }
-        let password = options.password.as_deref();
+        let password = options.password.as_ref().map(|own| &*own.0);
         let password = password.ok_or_else(|| refused("the publisher asks for a password"));
         match kind {
             OK => return self.read_parameters().await,

@@ -29,7 +29,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use nodedb_bridge::budget::descriptors;
 use nodedb_bridge::budget::share::Claimant;
-use nodedb_encryption::TemporaryCipher;
+use nodedb_encryption::StreamCipher;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, SqlState};
 
@@ -139,7 +139,7 @@ impl TemporaryFiles {
         options.open(&path).map_err(|e| of_io(&e))?;
         Ok(TemporaryFile(Arc::new(Named {
             path,
-            cipher: self.0.config.is_encrypted.then(TemporaryCipher::random),
+            cipher: self.0.config.is_encrypted.then(StreamCipher::random),
             bytes: AtomicU64::new(0),
             budget: self.0.clone(),
             claimant: threads::claimant(),
@@ -196,7 +196,7 @@ pub struct TemporaryFile(Arc<Named>);
 
 struct Named {
     path: PathBuf,
-    cipher: Option<TemporaryCipher>,
+    cipher: Option<StreamCipher>,
     /// Its length, which is charged to the budget.
     bytes: AtomicU64,
     budget: Arc<Budget>,

@@ -19,8 +19,21 @@ pub trait FileSets: Send + Sync {
     /// Checks that `location` is an `s3://` or `file://` URL, and returns it without a slash at its end. Does not block.
     fn normalize(&self, location: &str) -> Result<String>;
 
-    /// Begins a file set in the folder `location`, which must be unused. Does not block.
-    fn create(&self, location: &str, fields: Vec<Field>) -> Result<Box<dyn FileSetWriter>>;
+    /// Creates the folder `location` so that the operating system's group can read it and its future files. Other folders
+    /// are created by their first file, and are private.
+    fn create_shared(&self, location: &str) -> Result<()>;
+
+    /// Lets the group read the folder `location` and its files, or makes them private. The folder need not exist.
+    fn set_modes(&self, location: &str, group_reads: bool) -> Result<()>;
+
+    /// Begins a file set in the folder `location`, which must be unused. An encrypted set gets a key of its own.
+    /// Does not block.
+    fn create(
+        &self,
+        location: &str,
+        fields: Vec<Field>,
+        is_encrypted: bool,
+    ) -> Result<Box<dyn FileSetWriter>>;
 
     /// Returns the rows of a set with the columns `fields`, in the order in which they were written. Rows for which
     /// `pruning` does not hold may be left out. Its positions refer to `fields`. Nothing is read before the first piece is

@@ -105,7 +105,7 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 34] = [
     ("ndb_subscriptions", EventFunction::Subscriptions, "", 0,
         "name text, tables text, url text, enabled bool, pending int8, synced_at timestamptz, last_error text"),
     ("ndb_auth_providers", EventFunction::AuthProviders, "", 0,
-        "name text, issuer text, audience text, jwks text, roles text[], role_claim text"),
+        "name text, issuer text, audience text, jwks text, roles text[], role_claim text, enabled bool"),
     ("ndb_auth_secrets", EventFunction::AuthSecrets, "", 0, "name text, secret text"),
     ("ndb_restricted_access", EventFunction::RestrictedAccess, "", 0, "kind text, schema_name text, name text, object text"),
     ("ndb_budgets", EventFunction::Budgets, "", 0, "role_name text, is_total bool, name text, value text, is_default bool"),

@@ -2,7 +2,11 @@
 //!
 //! A read is sent first and awaited later, so that several are under way at once. A missing or short object gives XX001, and
 //! a store that does not answer 58030.
+//!
+//! In a folder with a key, every object is encrypted. Positions and sizes stay the same, and checksums are those of the plain
+//! bytes.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -12,13 +16,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use nodedb_encryption::{Key, StreamCipher};
+use nodedb_types::file_set::FileSet;
+use nodedb_types::secret::Secret;
 use nodedb_types::{Failure, Result, SqlState, budget};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::bucket::{Bucket, OpenBucket, Reply};
 use crate::location::{Location, Url};
 use crate::output::Destination;
-use crate::remote;
+use crate::{modes, remote};
 
 /// The most bytes of lists and indexes that a node caches (B1). Those that were not used lately are discarded.
 const CACHE_BYTES_MAX: usize = 64 << 20;
@@ -97,6 +104,7 @@ pub(crate) struct Folder {
     url: Arc<str>,
     location: Location,
     uses_cache: bool,
+    key: Option<Key>,
 }
 
 impl Folder {
@@ -107,7 +115,38 @@ impl Folder {
             url: url.into(),
             location: Location::parse(url)?,
             uses_cache: true,
+            key: None,
         })
+    }
+
+    /// Returns the folder of an existing set. Does not block.
+    pub fn of_set(stores: &Arc<Stores>, set: &FileSet) -> Result<Folder> {
+        let parse = |key: &Secret| {
+            Key::from_hex(key.0.as_bytes())
+                .ok_or_else(|| damaged(&set.location, "has a malformed key"))
+        };
+        let key = set.key.as_ref().map(parse).transpose()?;
+        Ok(Folder {
+            key,
+            ..Folder::new(stores, &set.location)?
+        })
+    }
+
+    /// Gives an unused folder a new key.
+    pub fn encrypted(mut self) -> Folder {
+        self.key = Some(Key::random());
+        self
+    }
+
+    /// Returns the key as [`FileSet::key`] has it.
+    pub fn key(&self) -> Option<Secret> {
+        self.key
+            .as_ref()
+            .map(|key| Secret(key.to_hex().as_str().to_owned()))
+    }
+
+    fn cipher(&self, name: &str) -> Option<StreamCipher> {
+        self.key.as_ref().map(|key| StreamCipher::named(key, name))
     }
 
     /// Returns the folder for a check, which must see what the store has now.
@@ -133,6 +172,10 @@ impl Folder {
         budget::before_effect();
         let (url, stores) = (self.url_of(name), self.stores.clone());
         let length = range.as_ref().map(|range| range.end - range.start);
+        let (cipher, start) = (
+            self.cipher(name),
+            range.as_ref().map_or(0, |range| range.start),
+        );
         let reply: Reply = match self.location.join(name) {
             Location::Bucket(url) => self.bucket(&url)?.send(&url.key, range)?,
             Location::Local(path) => Box::new(move || match read(&path, range) {
@@ -147,7 +190,12 @@ impl Folder {
             if length.is_some_and(|length| length != bytes.len() as u64) {
                 return Err(damaged(&url, "is too short"));
             }
-            Ok(bytes)
+            let Some(cipher) = cipher else {
+                return Ok(bytes);
+            };
+            let mut plain = Vec::from(bytes);
+            cipher.apply(start, &mut plain);
+            Ok(plain.into())
         })))
     }
 
@@ -192,10 +240,43 @@ impl Folder {
     pub fn create(&self, name: &str) -> Result<NewObject> {
         budget::before_effect();
         if let Location::Local(path) = &self.location {
-            create_folder(path).map_err(|error| inaccessible(path, &error))?;
+            modes::create_durably(path, false).map_err(|error| inaccessible(path, &error))?;
         }
         let destination = Destination::create(&self.location.join(name), self.stores.buckets)?;
-        Ok(NewObject(destination, self.stores.clone()))
+        if let (Location::Local(path), Destination::Local(_, file)) = (&self.location, &destination)
+        {
+            modes::follow_folder(file, path).map_err(|error| inaccessible(path, &error))?;
+        }
+        Ok(NewObject {
+            destination,
+            stores: self.stores.clone(),
+            cipher: self.cipher(name),
+            bytes: 0,
+        })
+    }
+
+    /// Creates a folder on this machine that the group can read.
+    pub fn create_shared(&self) -> Result<()> {
+        if let Location::Local(path) = &self.location {
+            modes::create_durably(path, true).map_err(|error| inaccessible(path, &error))?;
+        }
+        self.set_modes(true)
+    }
+
+    /// Sets the modes of a folder on this machine and of its files, if it exists.
+    pub fn set_modes(&self, group_reads: bool) -> Result<()> {
+        let Location::Local(path) = &self.location else {
+            return Ok(());
+        };
+        // The way leads through the tablespace and the writer's folder, which may have been made for private files. If
+        // they belong to another user, their modes are that user's choice.
+        for above in path.ancestors().skip(1).take(2).filter(|_| group_reads) {
+            let _ = modes::let_group_enter(above);
+        }
+        match modes::apply(path, group_reads) {
+            Err(error) if !path.exists() && error.kind() == io::ErrorKind::NotFound => Ok(()),
+            applied => applied.map_err(|error| inaccessible(path, &error)),
+        }
     }
 
     pub fn put(&self, name: &str, bytes: &[u8]) -> Result<()> {
@@ -221,22 +302,33 @@ impl Folder {
 }
 
 /// An object that is being written. Dropping it leaves nothing behind.
-pub(crate) struct NewObject(Destination, Arc<Stores>);
+pub(crate) struct NewObject {
+    destination: Destination,
+    stores: Arc<Stores>,
+    cipher: Option<StreamCipher>,
+    /// The bytes that were written so far.
+    bytes: u64,
+}
 
 impl NewObject {
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        match &mut self.0 {
-            Destination::Bucket(upload) => upload.write(bytes)?,
+        let mut bytes = Cow::Borrowed(bytes);
+        if let Some(cipher) = &self.cipher {
+            cipher.apply(self.bytes, bytes.to_mut());
+        }
+        self.bytes += bytes.len() as u64;
+        match &mut self.destination {
+            Destination::Bucket(upload) => upload.write(&bytes)?,
             Destination::Local(output, file) => {
-                (file.write_all(bytes)).map_err(|error| output.failure(&error))?;
+                (file.write_all(&bytes)).map_err(|error| output.failure(&error))?;
             }
         }
-        (self.1.written_bytes).fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        (self.stores.written_bytes).fetch_add(bytes.len() as u64, Ordering::Relaxed);
         Ok(())
     }
 
     pub fn finish(self) -> Result<()> {
-        self.0.publish()
+        self.destination.publish()
     }
 }
 
@@ -251,18 +343,6 @@ fn read(path: &Path, range: Option<Range<u64>>) -> io::Result<Bytes> {
     file.seek(SeekFrom::Start(start))?;
     file.take(end - start).read_to_end(&mut bytes)?;
     Ok(bytes.into())
-}
-
-/// Creates a folder and those above it, durably.
-fn create_folder(path: &Path) -> io::Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else {
-        return Ok(());
-    };
-    create_folder(parent)?;
-    match std::fs::create_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => File::open(parent)?.sync_all(),
-    }
 }
 
 /// Fails with XX001 unless the bytes have this checksum.

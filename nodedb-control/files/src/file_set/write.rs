@@ -266,6 +266,7 @@ impl FileSetWriter for Writer {
             files: self.list.files.len() as u32,
             bytes: self.list.files.iter().map(|file| file.bytes).sum(),
             checksum: checksum(&list),
+            key: self.folder.key(),
         };
         check::check(self.folder, &set, true)?;
         Ok(set)

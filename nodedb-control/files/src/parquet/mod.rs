@@ -3,6 +3,7 @@
 //! `limits` checks the footer and the page headers before the library allocates for them, and [`pages`] checks the content
 //! of pages. [`values`] maps columns to SQL types and cells to values.
 
+mod arrow_schema;
 mod limits;
 pub mod pages;
 pub mod values;

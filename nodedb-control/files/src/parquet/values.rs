@@ -30,6 +30,7 @@ use nodedb_types::{
 };
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::basic::{LogicalType, Type as Physical};
+use parquet::file::metadata::ParquetMetaDataReader;
 use parquet::file::reader::ChunkReader;
 
 use super::limits::check_file;
@@ -41,7 +42,9 @@ const NANOS_PER_SECOND: i64 = 1_000_000_000;
 /// Reads and checks the footer of a Parquet file.
 pub fn footer(source: &impl ChunkReader) -> parquet::errors::Result<ArrowReaderMetadata> {
     check_file(source)?;
-    let metadata = ArrowReaderMetadata::load(source, ArrowReaderOptions::new())?;
+    let decoded = ParquetMetaDataReader::new().parse_and_finish(source)?;
+    super::arrow_schema::check(&decoded)?;
+    let metadata = ArrowReaderMetadata::try_new(Arc::new(decoded), ArrowReaderOptions::new())?;
     let leaves = metadata.parquet_schema().columns().iter();
     let is_int96 = leaves.map(|leaf| leaf.physical_type() == Physical::INT96);
     let is_int96: Vec<bool> = is_int96.collect();

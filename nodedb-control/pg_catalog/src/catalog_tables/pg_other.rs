@@ -332,12 +332,21 @@ fn tablespaces(snapshot: &Snapshot) -> Vec<Values> {
         let keep = own
             .keep_seconds
             .map(|seconds| format!("keep={seconds} seconds"));
+        // A dump takes the first option for `keep`.
+        let keep = keep.or(own
+            .sharing
+            .names()
+            .next()
+            .map(|_| "keep=forever".to_owned()));
         vec![
             oid(nodedb_expr::oid::collection_oid(own.id)),
             text(&*own.name),
             owner_oid(&own.access),
             Roles::of(snapshot).acl(&own.access),
-            list_or_null(keep),
+            list_or_null(
+                keep.into_iter()
+                    .chain(own.sharing.names().map(|name| format!("{name}=on"))),
+            ),
         ]
     });
     std::iter::once(default).chain(cold).collect()

@@ -209,6 +209,9 @@ pub(super) async fn verify(node: &Node, text: &str, database: DatabaseId) -> Res
         .collect();
     for provider in providers {
         failure = match token.is_signed_with(&provider.keys, node).await {
+            Ok(true) if !node.sessions.consumers.held.admits(&provider) => {
+                refused("The auth provider of the token is disabled.")
+            }
             Ok(true) => {
                 let claims = Payload::parse(&token.claims).ok_or_else(malformed)?;
                 return admit(node, &catalog, provider, claims);

@@ -6,6 +6,7 @@
 
 mod allow;
 mod postgres;
+pub mod postgres_tls;
 
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};

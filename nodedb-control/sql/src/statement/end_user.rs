@@ -1,13 +1,14 @@
 //! The statements that prepare a database for end users: `CREATE` and `ALTER AUTH PROVIDER`, `GRANT` and
 //! `REVOKE RESTRICTED ACCESS`, and `ALTER ROLE … BUDGET`.
 
+use nodedb_types::secret::Secret;
 use sqlparser::ast::Ident;
 use sqlparser::parser::Parser;
 
 use super::Statement;
 use super::grant::{self, Objects};
 use super::object::ObjectStatement;
-use super::role::Secret;
+use super::role::secret_or_hidden;
 use super::table::{Options, options, put_options};
 use crate::grammar::{Grammar, ParseResult, invalid};
 use crate::print::{Literal, Print, Printer, items, when};
@@ -41,6 +42,7 @@ pub struct ProviderClauses {
     pub keys: Option<Keys>,
     pub roles: Vec<Ident>,
     pub role_claim: Option<String>,
+    pub is_enabled: Option<bool>,
 }
 
 /// The keys with which the tokens of an auth provider are verified.
@@ -50,6 +52,8 @@ pub enum Keys {
     Set(String),
     /// A secret that the provider shares with the server.
     Secret(Secret),
+    /// `SECRET HIDDEN`. A provider keeps the secret that it has. Without one, it accepts no token.
+    Hidden,
 }
 
 impl From<EndUserStatement> for Statement {
@@ -86,15 +90,19 @@ fn clauses(parser: &mut Parser) -> ParseResult<Box<ProviderClauses>> {
         } else if parser.eat("jwks") {
             all.keys.replace(Keys::Set(parser.string()?)).is_some()
         } else if parser.eat("secret") {
-            all.keys
-                .replace(Keys::Secret(Secret(parser.string()?)))
-                .is_some()
+            let keys = secret_or_hidden(parser, "SECRET")?.map_or(Keys::Hidden, Keys::Secret);
+            all.keys.replace(keys).is_some()
+        } else if let Some(is_enabled) = parser.choose(&[("enable", true), ("disable", false)]) {
+            all.is_enabled.replace(is_enabled).is_some()
         } else if parser.eat("roles") {
             !std::mem::replace(&mut all.roles, parser.names()?).is_empty()
         } else if parser.eat("role claim") {
             all.role_claim.replace(parser.string()?).is_some()
         } else {
-            return parser.unexpected("ISSUER, AUDIENCE, JWKS, SECRET, ROLES or ROLE CLAIM");
+            // What stands there may be a secret.
+            return invalid(
+                "syntax error: expected ISSUER, AUDIENCE, JWKS, SECRET, ROLES, ROLE CLAIM, ENABLE or DISABLE",
+            );
         };
         if is_repeated {
             return invalid("conflicting or redundant options");
@@ -169,10 +177,16 @@ impl Print for ProviderClauses {
                 .as_ref()
                 .map(|text| (" AUDIENCE ", Literal(text))),
         );
-        out.put(self.keys.as_ref().map(|keys| match keys {
-            Keys::Set(text) => (" JWKS ", Literal(text)),
-            Keys::Secret(Secret(text)) => (" SECRET ", Literal(text)),
-        }));
+        match &self.keys {
+            Some(Keys::Set(text)) => out.put((" JWKS ", Literal(text))),
+            Some(Keys::Secret(Secret(text))) => out.put((" SECRET ", Literal(text))),
+            Some(Keys::Hidden) => out.put(" SECRET HIDDEN"),
+            None => {}
+        }
+        out.put(
+            self.is_enabled
+                .map(|is_on| if is_on { " ENABLE" } else { " DISABLE" }),
+        );
         out.put(items(" ROLES (", &self.roles, ")"));
         out.put(
             self.role_claim

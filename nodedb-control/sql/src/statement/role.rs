@@ -1,8 +1,7 @@
 //! `CREATE`, `ALTER` and `DROP` of roles, which users are.
 
-use std::fmt;
-
 use nodedb_types::role::Right;
+use nodedb_types::secret::Secret;
 use nodedb_types::{Failure, SqlState};
 use sqlparser::ast::Ident;
 use sqlparser::parser::Parser;
@@ -68,14 +67,20 @@ impl Options {
     }
 }
 
-/// A secret string, such as a password, that is never displayed.
-#[derive(Clone, PartialEq)]
-pub struct Secret(pub String);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
+/// Parses a string that is a secret. The error does not quote what stands there. `word` is the keyword before it.
+pub(super) fn secret(parser: &mut Parser, word: &str) -> ParseResult<Secret> {
+    match parser.string() {
+        Ok(text) => Ok(Secret(text)),
+        Err(_) => invalid(format!("syntax error: expected a string after {word}")),
     }
+}
+
+/// Like [`secret`], but returns `None` for the word `HIDDEN`, which a dump has in the place of a secret.
+pub(super) fn secret_or_hidden(parser: &mut Parser, word: &str) -> ParseResult<Option<Secret>> {
+    if parser.eat("hidden") {
+        return Ok(None);
+    }
+    secret(parser, word).map(Some)
 }
 
 /// Consumes the verb and `ROLE`, `USER` or `GROUP`.
@@ -183,7 +188,7 @@ fn options(parser: &mut Parser) -> ParseResult<Options> {
             options.password = Some(if parser.eat("null") {
                 None
             } else {
-                Some(Secret(parser.string()?))
+                Some(secret(parser, "PASSWORD")?)
             });
         } else if parser.eat("valid until") {
             once(options.valid_until.is_none())?;

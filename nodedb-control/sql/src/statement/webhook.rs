@@ -1,10 +1,12 @@
 //! `CREATE WEBHOOK` and `ALTER WEBHOOK`.
 
+use nodedb_types::secret::Secret;
 use sqlparser::ast::Ident;
 use sqlparser::parser::Parser;
 
 use super::Statement;
 use super::object::ObjectStatement;
+use super::role::secret_or_hidden;
 use super::table::{Options, options, put_options};
 use super::topic::GroupSource;
 use crate::grammar::{Grammar, ParseResult};
@@ -28,10 +30,11 @@ pub enum Action {
 }
 
 /// The clauses of a webhook that say where and how events are sent. `CREATE WEBHOOK` always has a URL and a secret.
+/// The word `HIDDEN` in their place gives `Some(None)`, and changes nothing.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Delivery {
-    pub url: Option<String>,
-    pub secret: Option<String>,
+    pub url: Option<Option<Secret>>,
+    pub secret: Option<Option<Secret>>,
     pub options: Options,
 }
 
@@ -40,11 +43,14 @@ fn hidden_string(
     parser: &mut Parser,
     word: &str,
     is_required: bool,
-) -> ParseResult<Option<String>> {
+) -> ParseResult<Option<Option<Secret>>> {
     if !is_required && !parser.sees(word) {
         return Ok(None);
     }
-    match parser.need(word).and_then(|()| parser.string()) {
+    match parser
+        .need(word)
+        .and_then(|()| secret_or_hidden(parser, word))
+    {
         Ok(text) => Ok(Some(text)),
         Err(_) => crate::grammar::invalid(format!(
             "syntax error: expected {} and a string",
@@ -122,12 +128,13 @@ impl Print for WebhookStatement {
 
 impl Print for Delivery {
     fn print(&self, out: &mut Printer<'_>) {
-        out.put(self.url.as_ref().map(|url| (" URL ", Literal(url))));
-        out.put(
-            self.secret
-                .as_ref()
-                .map(|secret| (" SECRET ", Literal(secret))),
-        );
+        for (word, value) in [(" URL ", &self.url), (" SECRET ", &self.secret)] {
+            match value {
+                Some(Some(Secret(text))) => out.put((word, Literal(text))),
+                Some(None) => out.put((word, "HIDDEN")),
+                None => {}
+            }
+        }
         put_options(" WITH (", &self.options, out);
     }
 }

@@ -1,12 +1,12 @@
 //! Embedding and reranking models as data, and the columns that use them.
 
-use std::fmt;
 use std::sync::Arc;
 
 use nodedb_expr::name::denied;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::limits::EMBEDDING_REQUEST_ELEMENTS_MAX;
 use nodedb_types::properties::Embedding;
+use nodedb_types::secret::Secret;
 use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, SqlState, vector};
 
 use super::Snapshot;
@@ -101,16 +101,6 @@ impl Provider {
     }
 }
 
-/// The API key for an embedding model's HTTP endpoint. It is sent as a bearer token.
-#[derive(Clone, PartialEq)]
-pub struct ApiKey(pub String);
-
-impl fmt::Debug for ApiKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ApiKey")
-    }
-}
-
 #[derive(Clone, PartialEq, Debug)]
 pub struct Options {
     pub task: Task,
@@ -119,7 +109,8 @@ pub struct Options {
     /// The name by which the HTTP endpoint knows the embedding model. For a model that runs locally, it is its name on the
     /// model hub, or the folder that holds its files.
     pub model: Option<String>,
-    pub api_key: Option<ApiKey>,
+    /// It is sent as a bearer token.
+    pub api_key: Option<Secret>,
     /// The number of dimensions of the embedding model's vectors, or 0 if it is not known yet. A reranking model has 0.
     pub dimensions: u32,
     /// Whether requests to the embedding endpoint state the wanted number of dimensions. Some models can return shorter
@@ -207,7 +198,7 @@ impl Options {
             ("url", _) => self.url = text,
             ("model", _) => self.model = text,
             ("api_key", _) if value.bytes().all(|byte| byte.is_ascii_graphic()) => {
-                self.api_key = text.map(ApiKey)
+                self.api_key = text.map(Secret)
             }
             ("api_key", _) => {
                 return Err(invalid("api_key must be printable ASCII without spaces"));

@@ -18,13 +18,19 @@ pub struct Webhook {
     /// The webhook's name. [`Webhook::key`] wraps it in a `RelationName`, the type by which the catalog looks up objects.
     pub name: RelationName,
     pub source: Source,
-    pub url: String,
+    /// Many URLs are secrets themselves. It is empty until it is set, and so is `secret`.
+    pub url: nodedb_types::secret::Secret,
     pub secret: Secret,
     pub options: Options,
     pub access: Access,
 }
 
 impl Webhook {
+    /// Whether it has a URL and a secret. One that comes from a dump of the schema has neither.
+    pub fn is_complete(&self) -> bool {
+        !self.url.0.is_empty() && !self.secret.0.is_empty()
+    }
+
     /// Returns the catalog key for a webhook's name. Like change streams, webhooks are in no schema.
     pub fn key(name: &str) -> RelationName {
         RelationName::new("", name)
@@ -47,8 +53,9 @@ impl Secret {
         })
     }
 
-    pub fn text(&self) -> String {
-        format!("whsec_{}", STANDARD.encode(&self.0))
+    /// Returns `None` if the secret is not set.
+    pub fn text(&self) -> Option<String> {
+        (!self.0.is_empty()).then(|| format!("whsec_{}", STANDARD.encode(&self.0)))
     }
 }
 

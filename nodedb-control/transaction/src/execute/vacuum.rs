@@ -4,6 +4,8 @@
 //! timestamp. Each node carries out the requests that are newer than its file [`DONE`], also after it was down.
 
 use std::collections::BTreeSet;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -259,7 +261,13 @@ async fn carry_out(worker: &Worker, progress: &mut VacuumProgress) -> Result<Ret
     // Otherwise the next start frees more, and carries out the requests again.
     if !retained.on_cores.contains(&Retainer::Unloaded) {
         with_file(worker, move |path| {
-            std::fs::write(path, encode_done(newest)).ok()
+            let mut options = std::fs::File::options();
+            options.write(true).create(true).truncate(true).mode(0o600);
+            options
+                .open(path)
+                .ok()?
+                .write_all(encode_done(newest).as_bytes())
+                .ok()
         })
         .await;
     }

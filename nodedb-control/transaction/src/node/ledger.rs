@@ -11,6 +11,9 @@ use crate::catalog::file_set::Entry;
 
 /// The cluster version that introduced tablespaces, file sets and their system tables.
 pub const LAKE_VERSION: u16 = 7;
+/// The cluster version that introduced encrypted file sets, the options of `Sharing`, disabled auth providers, and
+/// objects whose secrets are not set.
+pub const PRIVACY_VERSION: u16 = 10;
 
 /// What the server tells the ledger at startup.
 pub struct Setup {
@@ -20,6 +23,8 @@ pub struct Setup {
     pub snapshots: Arc<Snapshots>,
     /// Returns the setting `archive_keep` in seconds, or `None` without an archive. Forever is `u64::MAX`.
     pub archive_keep: Box<dyn Fn() -> Option<u64> + Send + Sync>,
+    /// Whether the data directory is encrypted. The node then encrypts cold rows too.
+    pub is_encrypted: bool,
     /// A fault for tests: the sweep does not wait for `keep`.
     pub ignores_keep: bool,
     /// A fault for tests: a refresh of Iceberg tables reuses the copy of a partition that has changed.

@@ -1,7 +1,8 @@
 //! Which jobs a restored copy holds back (W4).
 //!
 //! The original may still be in production, and the copy may exist to recover old rows. So a copy does not call other
-//! servers, run schedules or apply retention before `RESUME JOBS`. `ALTER CONSUMER … RESUME` releases one consumer.
+//! servers, run schedules, apply retention or accept the tokens of auth providers before `RESUME JOBS`.
+//! `ALTER CONSUMER … RESUME` releases one consumer, and `ALTER AUTH PROVIDER … ENABLE` one provider.
 //! Incremental views and asynchronous triggers go on: they only complete what the backup has committed.
 //!
 //! The manifest of the data directory says that it is a copy. `persist::restored` stores what was resumed.
@@ -12,6 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use nodedb_types::CollectionId;
 
 use crate::catalog::consumer::Kind;
+use crate::catalog::object::AuthProvider;
 
 /// A special consumer id that means all jobs.
 pub const ALL: CollectionId = CollectionId(0);
@@ -53,7 +55,16 @@ impl HeldJobs {
             Kind::Schedule | Kind::Webhook | Kind::Embedding => true,
             Kind::Trigger | Kind::View | Kind::Group | Kind::Slot => false,
         };
-        can_be_held && (self.copy().as_ref()).is_some_and(|copy| !copy.resumed.contains(&id))
+        can_be_held && self.awaits_release(id)
+    }
+
+    /// Whether a provider accepts tokens. A restored copy accepts those of the original's end users only when it is told to.
+    pub fn admits(&self, provider: &AuthProvider) -> bool {
+        provider.is_enabled && !self.awaits_release(provider.id)
+    }
+
+    fn awaits_release(&self, id: CollectionId) -> bool {
+        (self.copy().as_ref()).is_some_and(|copy| !copy.resumed.contains(&id))
     }
 
     /// Lets a consumer that was held back after a restore run again. The id [`ALL`] releases all jobs.

@@ -213,7 +213,8 @@ impl Listed {
     fn definition(&self, catalog: &Snapshot, reader: &Authority) -> Fields {
         let (own, options) = (&self.definition, &self.definition.options);
         let skip = Some(own.skip).filter(|skip| *skip >= self.progress.state.position);
-        let connection = reader.is_superuser.then_some(&*own.connection.0);
+        let connection =
+            (reader.is_superuser).then(|| ConnectionString::without_password(&own.connection.0));
         vec![
             ("oid", self.oid()),
             ("subdbid", i64::from(catalog.database_id().oid()).into()),

@@ -36,7 +36,7 @@ pub(super) async fn load(worker: &Worker) -> Result<()> {
     }
     if held.database().is_some() {
         tracing::warn!(
-            "this is a restored copy: schedules, webhooks, embeddings, subscriptions, peers and retention are paused until RESUME JOBS"
+            "this is a restored copy: schedules, webhooks, embeddings, subscriptions, peers, auth providers and retention are paused until RESUME JOBS"
         );
     }
     Ok(())

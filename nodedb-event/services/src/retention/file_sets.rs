@@ -1,6 +1,7 @@
 //! The background job that deletes the file sets that nothing names any more.
 
 use futures::future::LocalBoxFuture;
+pub use nodedb_ddl::lake::protection::FileModes;
 use nodedb_ddl::lake::sweep;
 use nodedb_transaction::background::{BackgroundJob, JobContext};
 use nodedb_types::Result;

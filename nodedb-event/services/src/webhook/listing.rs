@@ -54,14 +54,14 @@ pub fn list(session: &Session, with_secrets: bool) -> Result<Vec<Vec<Value>>> {
             Some(kind),
             schema,
             source,
-            Some(&*webhook.url),
+            Some(&*webhook.url.0).filter(|url| !url.is_empty()),
             owner.as_ref().map(|role| &*role.name),
         ];
         let options = webhook
             .options
             .list()
             .map(|(_, number)| Value::Int8(number.into()));
-        let secret = with_secrets.then(|| Value::Text(webhook.secret.text()));
+        let secret = with_secrets.then(|| webhook.secret.text().map_or(Value::Null, Value::Text));
         texts
             .into_iter()
             .map(Value::from)

@@ -8,6 +8,7 @@ pub(crate) mod outgoing;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nodedb_bridge::outbound::undelivered;
 use nodedb_control::session::Session;
 use nodedb_event::retry::OnFailure;
 use nodedb_event::webhook::{Delivery, Sender};
@@ -52,10 +53,16 @@ impl Forwarder {
     async fn send(&mut self, session: &Session, events: &[&str]) -> Result<()> {
         let (worker, node) = (session.worker(), &session.worker().node);
         let webhook = definition(&worker.catalog.load(), self.id)?;
+        if !webhook.is_complete() {
+            // No event becomes a dead letter meanwhile.
+            self.attempts_max = u32::MAX;
+            return Err(undelivered("the webhook lacks its URL or its secret")
+                .with_hint("Set them with ALTER WEBHOOK."));
+        }
         self.attempts_max = webhook.options.max_attempts;
         let delivery = Delivery {
             webhook: self.id,
-            url: &webhook.url,
+            url: &webhook.url.0,
             secret: &webhook.secret.0,
             timeout_ms: webhook.options.timeout_ms,
             events,

@@ -26,7 +26,7 @@ use nodedb_encryption::Zeroizing;
 use nodedb_types::{Failure, Result, SqlState};
 
 pub use file::KeyFile;
-pub use nodedb_encryption::{Key, TemporaryCipher};
+pub use nodedb_encryption::{Key, StreamCipher};
 pub(crate) use reload::KeyReloader;
 pub(crate) use source::read_keys;
 pub use source::{KeySource, Secret};

@@ -97,6 +97,7 @@ impl<'r> Copier<'r> {
         }
         let catalog = &self.moment.catalog;
         if let Some(cold) = &leaf.properties.cold
+            && cold.set.key.is_none()
             && has_columns(catalog, leaf, &cold.set, &cold.positions)?
         {
             self.hold(&cold.set).await?;

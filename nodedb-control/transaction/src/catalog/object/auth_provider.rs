@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use nodedb_sql::statement::end_user::Keys;
-use nodedb_sql::statement::role::Secret;
 use nodedb_types::access::Access;
+use nodedb_types::secret::Secret;
 use nodedb_types::{CollectionId, RelationName, RoleId};
 use serde_json::{Map, Value as Json, json};
 
@@ -25,6 +25,8 @@ pub struct AuthProvider {
     pub roles: Vec<RoleId>,
     /// The name of the claim that chooses the role.
     pub role_claim: String,
+    /// A disabled provider accepts no token. The copies of a database begin so.
+    pub is_enabled: bool,
     pub access: Access,
 }
 
@@ -70,9 +72,11 @@ fn encode<'a>(own: &'a AuthProvider, definition: &mut Map<String, Json>) -> &'a 
         ("audience", json!(own.audience)),
         ("roles", own.roles.iter().map(|role| role.0).collect()),
         ("role_claim", json!(own.role_claim)),
+        ("enabled", json!(own.is_enabled)),
         match &own.keys {
             Keys::Set(set) => ("jwks", json!(set)),
             Keys::Secret(Secret(secret)) => ("secret", json!(secret)),
+            Keys::Hidden => ("secret", Json::Null),
         },
     ];
     definition.extend(members.map(|(name, value)| (name.to_owned(), value)));
@@ -88,10 +92,13 @@ fn decode(stored: Stored<'_>) -> Option<Object> {
         audience: text("audience")?,
         keys: match text("jwks") {
             Some(set) => Keys::Set(set),
-            None => Keys::Secret(Secret(text("secret")?)),
+            None => text("secret")
+                .map(Secret)
+                .map_or(Keys::Hidden, Keys::Secret),
         },
         roles: roles.collect::<Option<_>>()?,
         role_claim: text("role_claim")?,
+        is_enabled: stored.definition["enabled"] != false,
         id: stored.id,
         name: stored.name,
         access: stored.access,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_types::access::ObjectKind;
-use nodedb_types::file_set::Tablespace;
+use nodedb_types::file_set::{Sharing, Tablespace};
 use serde_json::{Map, Value as Json, json};
 
 use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
@@ -53,6 +53,11 @@ fn header(own: &Tablespace) -> Header<'_> {
 }
 
 fn encode<'a>(own: &'a Tablespace, definition: &mut Map<String, Json>) -> &'a str {
+    definition.extend(
+        own.sharing
+            .names()
+            .map(|name| (name.to_owned(), json!(true))),
+    );
     definition.insert("location".to_owned(), json!(own.location));
     definition.insert("keep_seconds".to_owned(), json!(own.keep_seconds));
     ""
@@ -60,6 +65,10 @@ fn encode<'a>(own: &'a Tablespace, definition: &mut Map<String, Json>) -> &'a st
 
 fn decode(stored: Stored<'_>) -> Option<Object> {
     Some(Object::Tablespace(Arc::new(Tablespace {
+        sharing: Sharing {
+            group_reads: stored.definition.get(Sharing::GROUP_READ).is_some(),
+            has_plain_iceberg: stored.definition.get(Sharing::PLAIN_ICEBERG).is_some(),
+        },
         id: stored.id,
         name: stored.name,
         location: stored.definition.get("location")?.as_str()?.to_owned(),

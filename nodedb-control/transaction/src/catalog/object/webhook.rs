@@ -45,7 +45,7 @@ fn encode<'a>(webhook: &'a Webhook, definition: &mut Map<String, Json>) -> &'a s
         definition.insert(name.to_owned(), json!(number));
     }
     definition.insert("secret".to_owned(), json!(webhook.secret.text()));
-    &webhook.url
+    &webhook.url.0
 }
 
 fn decode(stored: Stored<'_>) -> Option<Object> {
@@ -56,8 +56,11 @@ fn decode(stored: Stored<'_>) -> Option<Object> {
             Some(id) => Source::Topic(CollectionId(id)),
             None => Source::Stream(StreamId(number("stream")?)),
         },
-        url: stored.source.to_owned(),
-        secret: Secret::parse(stored.definition.get("secret")?.as_str()?).ok()?,
+        url: nodedb_types::secret::Secret(stored.source.to_owned()),
+        secret: match stored.definition.get("secret")?.as_str() {
+            Some(text) => Secret::parse(text).ok()?,
+            None => Secret(Vec::new()),
+        },
         options: Options {
             batch_size: number("batch_size")?,
             max_attempts: number("max_attempts")?,

@@ -1,17 +1,24 @@
-//! Encrypts a temporary file with AES-256-CTR, under a random key that exists only in memory.
+//! Encrypts a file that is written once with AES-256-CTR, under a key that no other file has.
 
 use aes::Aes256;
 use ctr::Ctr128BE;
-use ctr::cipher::{KeyIvInit, StreamCipher, StreamCipherSeek};
+use ctr::cipher::{KeyIvInit, StreamCipher as _, StreamCipherSeek};
 
-use crate::key::Key;
+use crate::key::{KEY_BYTES, Key};
 
-/// The cipher of one temporary file. No byte of the file may be written twice, because that would repeat the key stream.
-pub struct TemporaryCipher(Key);
+/// The cipher of one file. No byte of the file may be written twice, because that would repeat the key stream.
+pub struct StreamCipher(Key);
 
-impl TemporaryCipher {
-    pub fn random() -> TemporaryCipher {
-        TemporaryCipher(Key::random())
+impl StreamCipher {
+    /// For a temporary file. Its key exists only in memory.
+    pub fn random() -> StreamCipher {
+        StreamCipher(Key::random())
+    }
+
+    /// For the file `name` of a folder that has its own `key`.
+    pub fn named(key: &Key, name: &str) -> StreamCipher {
+        let own = key.derive::<KEY_BYTES>(name.as_bytes(), b"NDBCTR01");
+        StreamCipher(Key::from_bytes(&own[..]).expect("the length is valid"))
     }
 
     /// Encrypts or decrypts the bytes at `offset` of the file. Both are the same operation.
@@ -29,7 +36,7 @@ mod tests {
 
     #[test]
     fn any_range_is_read_back() {
-        let (cipher, plain) = (TemporaryCipher::random(), Vec::from_iter(0..100u8));
+        let (cipher, plain) = (StreamCipher::random(), Vec::from_iter(0..100u8));
         let mut stored = plain.clone();
         cipher.apply(0, &mut stored[..33]);
         cipher.apply(33, &mut stored[33..]);
