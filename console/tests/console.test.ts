@@ -271,6 +271,52 @@ scenario(
   },
 );
 
+scenario("an export has no formulas, and keeps the digits of documents", async ({ download, visit, run, see }) => {
+  await node.sql(
+    `CREATE TABLE sheet (id INT PRIMARY KEY, "=name" TEXT, doc JSONB)`,
+    `INSERT INTO sheet VALUES (-2, '=1+1', '{"n": 1.10}'), (-1, '@a,"b', '2.50'), (0, '\\.', '[0.12345678901234567891]')`,
+  );
+  await visit("query");
+  await run("SELECT * FROM sheet ORDER BY id");
+  await see(/^3 rows/);
+  const lines = [
+    `id,"'=name",doc`,
+    `-2,"'=1+1","{""n"":1.10}"`,
+    `-1,"'@a,""b",2.50`,
+    `0,"\\.",[0.12345678901234567891]`,
+  ];
+  assert.equal(await download("Export as CSV"), `${lines.join("\n")}\n`);
+  assert.match(await download("Export as JSON"), /"=1\+1","doc":\{"n":1\.10\}[^]*"doc":2\.50\}/);
+  await visit("data?table=public.sheet");
+  await see("Rows 1 to 3 of 3");
+  assert.match(await download("Export as CSV"), /^id,"'=name",doc\n-2,"'=1\+1",.*\n-1,"'@a,""b",2\.50\n/);
+  await node.sql("DROP TABLE sheet");
+});
+
+scenario("Cancel stops a write that waits for a lock", async ({ page, visit, click, cell, see }) => {
+  await node.sql("CREATE TABLE held (id INT PRIMARY KEY, note TEXT)", "INSERT INTO held VALUES (1, 'before')");
+  const post = async (path: string, headers = {}, body?: string) =>
+    (await fetch(`${node.url}/v1/${path}`, { method: "POST", headers, body })).text();
+  const holder = { Transaction: JSON.parse(await post("transactions")).transaction };
+  await post("query", { ...holder, "Content-Type": "application/sql" }, "SELECT * FROM held FOR UPDATE");
+  async function untilWaiting(count: number) {
+    const waiting = "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND query ~ '^UPDATE.*held'";
+    const deadline = Date.now() + 30_000;
+    while ((await node.sql(waiting))[0][0] !== count) assert.ok(Date.now() < deadline, `${count} writes wait`);
+  }
+  await visit("data?table=public.held");
+  await see("Rows 1 to 1 of 1");
+  await cell("before").dblclick();
+  await page.locator(".cell-editor").getByRole("textbox").fill("after");
+  await click("Save");
+  await untilWaiting(1);
+  await click("Cancel");
+  await untilWaiting(0);
+  await post("transactions/rollback", holder);
+  assert.deepEqual(await node.sql("SELECT note FROM held"), [["before"]]);
+  await node.sql("DROP TABLE held");
+});
+
 scenario("the Server page cancels a statement, and the browser does not send it again", async (tab) => {
   await tab.visit("query");
   await tab.run("SELECT pg_sleep(600)");

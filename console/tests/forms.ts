@@ -183,6 +183,9 @@ scenario("a fork is created, renewed, reset and dropped", async (tab) => {
   await see(/^running$/);
   await checkAccessibility(tab);
   await click("Renew PR-42");
+  await field("Valid for").fill("3");
+  await see("Add a unit");
+  assert.ok(await tab.page.locator("dialog [type=submit]").isDisabled());
   await submit(tab, { "Valid for": "3 days" });
   assert.deepEqual(await node.sql("SELECT expires_at > now() + interval '2 days' FROM ndb_forks"), [[true]]);
   await click("Reset PR-42");

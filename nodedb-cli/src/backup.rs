@@ -151,9 +151,9 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
         &warn,
     )?;
     // The other tables work, and the files may be put back later.
-    for problem in backup::missing_cold_files(&restore.data_dir, key.as_ref()) {
-        warn(problem);
-    }
+    let problems = backup::missing_cold_files(&restore.data_dir, key.as_ref());
+    let is_whole = problems.is_empty();
+    problems.into_iter().for_each(warn);
     writeln!(
         std::io::stdout(),
         "restored to commit {} of {}; serve it with ndb serve --data-dir {}",
@@ -165,7 +165,11 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
         std::io::stdout(),
         "its schedules, webhooks, embeddings, subscriptions, peers, auth providers and retention are paused; resume them with the statement RESUME JOBS"
     )?;
-    Ok(Exit::Good)
+    if is_whole {
+        return Ok(Exit::Good);
+    }
+    eprintln!("ndb: the copy is incomplete: its cold tables cannot be read without their files");
+    Ok(Exit::CommandFailed)
 }
 
 /// Runs `ndb backups`, which prints the periods that can be restored, for each history.

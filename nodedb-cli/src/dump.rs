@@ -18,6 +18,7 @@ mod extension;
 mod extras;
 mod history;
 pub mod item;
+mod missing;
 mod models;
 mod object;
 mod orphans;
@@ -43,13 +44,13 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use futures::TryStreamExt;
 use nodedb_types::quote::quoted;
-use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::exit::Exit;
 use crate::{guard, login};
 pub use end_users::{BUDGET_BLOCK, change_of_budget};
 use item::Catalog;
+pub use missing::{COLD_TABLES, damage_of_cold};
 use object::Object;
 use schema::{Schema, Table};
 use script::{Gap, Script};
@@ -77,6 +78,9 @@ pub struct Dump {
     /// Leave out privileges: GRANT, REVOKE and ALTER DEFAULT PRIVILEGES
     #[arg(long)]
     no_privileges: bool,
+    /// Succeed without the frozen buckets of views, and without the objects that only a superuser can dump
+    #[arg(long)]
+    allow_incomplete: bool,
     /// Leave out the peers. Nodes with one schema have different ones.
     #[arg(skip)]
     no_peers: bool,
@@ -139,29 +143,6 @@ async fn write_file(client: &Client, dump: &Dump, path: &Path) -> Result<Exit> {
     Ok(exit)
 }
 
-/// The names of the tables that the server has set aside. A failure would end the dump's transaction, so each is tried
-/// before it. `versioned`: those that have a history.
-async fn set_aside(client: &Client, tables: &[Table], versioned: &[String]) -> Vec<String> {
-    let mut found = Vec::new();
-    for Table { name, .. } in tables {
-        let past = if versioned.contains(name) {
-            format!("; SELECT 1 FROM {name} FOR SYSTEM_TIME ALL LIMIT 1")
-        } else {
-            String::new()
-        };
-        let probe = format!("SELECT 1 FROM {name} LIMIT 1{past}");
-        // Any other failure comes again when the rows are read.
-        if let Err(error) = client.simple_query(&probe).await
-            && error.code() == Some(&SqlState::DATA_CORRUPTED)
-            && told(&error).contains("set aside")
-        {
-            eprintln!("left out: the rows of table {name}: {}", told(&error));
-            found.push(name.clone());
-        }
-    }
-    found
-}
-
 /// The exit code tells whether rows are missing.
 async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exit> {
     let out = &mut Script::to(out);
@@ -172,6 +153,8 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     ask(client, "SET stored_definitions = on").await?;
     // A timeout of the role or the database is meant for applications.
     ask(client, "SET statement_timeout = 0").await?;
+    // The server of an earlier release lacks this one.
+    let _ = client.simple_query("SET transaction_timeout = 0").await;
     // Every session reads these forms as the same values.
     ask(
         client,
@@ -180,13 +163,21 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     .await?;
     let schema = Schema::read(client, dump).await?;
     let exit = write_statements(client, dump, &schema, out).await?;
+    let lacks_objects = missing::lacks_objects_of_superusers(client, dump).await?;
+    if lacks_objects {
+        out.comment("INCOMPLETE: objects that only a superuser can dump are missing")?;
+    }
     if Schema::read(client, dump).await? != schema {
         bail!("the schema changed during the dump\n  run ndb dump again");
     }
     out.empty_line()?;
     out.comment("end of the dump")?;
     out.flush()?;
-    Ok(exit)
+    Ok(if lacks_objects {
+        Exit::CommandFailed
+    } else {
+        exit
+    })
 }
 
 /// Returns the items and the text of `ndb dump --schema-only`. The session must have an empty search path, and may be in a
@@ -228,7 +219,9 @@ async fn write_statements(
     } else {
         (&schema.tables[..], &schema.sequences[..])
     };
-    let lost = set_aside(client, tables, &history::tables(client).await?).await;
+    let mut lost = missing::set_aside(client, tables, &history::tables(client).await?).await;
+    lost.extend(missing::cold_rows(client, tables).await?);
+    lost.extend(missing::frozen_buckets(client, dump).await?);
     for name in &lost {
         // Escaped, because a name can have a line break.
         out.comment(&format!("INCOMPLETE: the rows of {name:?} are missing"))?;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use clap::Args;
 use nodedb_files::modes::create_file;
-use nodedb_server::data_dir::key::DirectoryKey;
+use nodedb_server::data_dir::key::{DirectoryKey, Secret};
 use nodedb_server::salvage::{Losses, LostRows, accept_loss, copy_readable};
 
 use crate::dump::{self, Dump};
@@ -91,28 +91,53 @@ pub async fn run(salvage: &Salvage) -> Result<Exit> {
         .inspect_err(|_| drop(fs::remove_dir(output)))?;
 
     let path = output.join("report.txt");
-    report(&losses, true, BufWriter::new(create_file(&path)?))?;
-    report(&losses, false, std::io::stdout())?;
-    // Its warnings would be about the indexes and the log that the copy lacks. It may lack the superuser's password too.
-    let node = Listening::open(&copy, secret, nodedb_server::log::LevelFilter::OFF).await;
-    let node = node.context("the catalog cannot be used, so only a backup can help")?;
-    let dumped = dump_all(&node, output).await;
-    node.close()?;
+    let mut undumped = Vec::new();
+    let dumped = dump_copy(&copy, secret, output, &mut undumped).await;
+    if let Err(error) = &dumped {
+        undumped.push(format!(
+            "the rows of each database without a dump: {error:#}"
+        ));
+    }
+    report(
+        &losses,
+        &undumped,
+        true,
+        BufWriter::new(create_file(&path)?),
+    )?;
+    report(&losses, &undumped, false, std::io::stdout())?;
     writeln!(std::io::stdout(), "wrote {}", path.display())?;
-    Ok(
-        if dumped? && losses.rows.is_empty() && losses.unknown.is_empty() {
-            Exit::Good
-        } else {
-            Exit::CommandFailed
-        },
-    )
+    dumped?;
+    Ok(if is_whole(&losses, &undumped) {
+        Exit::Good
+    } else {
+        Exit::CommandFailed
+    })
 }
 
-/// Returns whether all databases were dumped.
-async fn dump_all(node: &Listening, output: &Path) -> Result<bool> {
+fn is_whole(losses: &Losses, undumped: &[String]) -> bool {
+    losses.rows.is_empty() && losses.unknown.is_empty() && undumped.is_empty()
+}
+
+/// Dumps each database of the data directory `copy`. Adds to `undumped` what the dumps lack.
+async fn dump_copy(
+    copy: &Path,
+    secret: Option<Secret>,
+    output: &Path,
+    undumped: &mut Vec<String>,
+) -> Result<()> {
+    // Its warnings would be about the indexes and the log that the copy lacks. It may lack the superuser's password too.
+    let node = Listening::open(copy, secret, nodedb_server::log::LevelFilter::OFF).await;
+    let node = node.context("the catalog cannot be used, so only a backup can help")?;
+    let dumped = dump_all(&node, output, undumped).await;
+    node.close()?;
+    dumped
+}
+
+async fn dump_all(node: &Listening, output: &Path, undumped: &mut Vec<String>) -> Result<()> {
     // The copy has the stored settings of the databases and the roles.
     for setting in [
         "SET statement_timeout = 0",
+        "SET transaction_timeout = 0",
         "SET default_transaction_read_only = off",
     ] {
         node.client().execute(setting, &[]).await?;
@@ -125,8 +150,10 @@ async fn dump_all(node: &Listening, output: &Path) -> Result<bool> {
             &[],
         )
         .await?;
-    let unlimited = format!("ALTER ROLE {role} SET statement_timeout = 0");
-    node.client().execute(&unlimited, &[]).await?;
+    for timeout in ["statement_timeout", "transaction_timeout"] {
+        let unlimited = format!("ALTER ROLE {role} SET {timeout} = 0");
+        node.client().execute(&unlimited, &[]).await?;
+    }
     let url = |database: &str| {
         format!(
             "postgres://{role}:{password}@{}/{database}",
@@ -135,7 +162,6 @@ async fn dump_all(node: &Listening, output: &Path) -> Result<bool> {
     };
     let list = "SELECT datname FROM pg_catalog.pg_database ORDER BY 1";
     let databases = dump::ask(&crate::login::connect_postgres(&url("nodedb")).await?, list).await?;
-    let mut is_complete = true;
     for name in databases
         .iter()
         .map(|row| row.text(0))
@@ -145,19 +171,37 @@ async fn dump_all(node: &Listening, output: &Path) -> Result<bool> {
         let file = output.join(format!("{name}.sql"));
         match dump::run(&Dump::of_everything(url(&name), file.clone())).await {
             Ok(exit) => {
-                is_complete &= matches!(exit, Exit::Good);
+                if !matches!(exit, Exit::Good) {
+                    undumped.extend(missing_in_dump(&url(&name), &name).await?);
+                }
                 writeln!(std::io::stdout(), "wrote {}", file.display())?;
             }
-            Err(error) => {
-                eprintln!("cannot dump the database {name}: {error:#}");
-                is_complete = false;
-            }
+            Err(error) => undumped.push(format!(
+                "the database {name}, which cannot be dumped: {error:#}"
+            )),
         }
     }
     node.client()
         .execute(&format!("DROP ROLE {role}"), &[])
         .await?;
-    Ok(is_complete)
+    Ok(())
+}
+
+/// Describes what the incomplete dump of a database lacks.
+async fn missing_in_dump(url: &str, database: &str) -> Result<Vec<String>> {
+    let (client, mut all) = (crate::login::connect_postgres(url).await?, Vec::new());
+    for row in dump::ask(&client, dump::COLD_TABLES).await? {
+        let table = row.text(0);
+        if let Some(damage) = dump::damage_of_cold(&client, table).await {
+            all.push(format!(
+                "the rows of cold table {table} in database {database}: {damage}"
+            ));
+        }
+    }
+    if all.is_empty() {
+        all.push(format!("the rows that {database}.sql marks as INCOMPLETE"));
+    }
+    Ok(all)
 }
 
 /// Percent-encodes a name for a URL and for a file.
@@ -172,7 +216,12 @@ fn escaped(name: &str) -> String {
     name.bytes().map(byte).collect()
 }
 
-fn report(losses: &Losses, with_keys: bool, mut out: impl Write) -> Result<()> {
+fn report(
+    losses: &Losses,
+    undumped: &[String],
+    with_keys: bool,
+    mut out: impl Write,
+) -> Result<()> {
     for line in &losses.damage {
         writeln!(out, "damaged: {line}")?;
     }
@@ -199,7 +248,10 @@ fn report(losses: &Losses, with_keys: bool, mut out: impl Write) -> Result<()> {
             writeln!(out, "  {}", key.replace('\n', "\\n"))?;
         }
     }
-    if losses.rows.is_empty() && losses.unknown.is_empty() {
+    for line in undumped {
+        writeln!(out, "lost: {line}")?;
+    }
+    if is_whole(losses, undumped) {
         writeln!(out, "no row is lost")?;
     }
     Ok(out.flush()?)

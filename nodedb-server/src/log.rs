@@ -366,12 +366,15 @@ impl Visit for Fields {
 
 impl Subscriber for Log {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        if metadata.target() == nodedb_transaction::node::activity::ASKED {
+            return level() != LevelFilter::OFF;
+        }
         // Libraries log for their own developers.
         *metadata.level() <= level() && metadata.target().starts_with("nodedb")
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(level())
+        Some(level().max(LevelFilter::INFO))
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

@@ -121,15 +121,17 @@ class Operands(dict):
         return self.make(family)
 
 
-def expression(draw, family, depth=2, has_columns=True):
-    """An expression of a family. PostgreSQL refuses some of them."""
+def expression(draw, family, depth=2, has_columns=True, more=None):
+    """An expression of a family. PostgreSQL refuses some of them. `more` has further forms, like `FORMS`."""
     if family == "any":
         family = draw.choice(list(COLUMNS))
     if depth == 0 or draw.random() < 0.25:
         return draw.choice(list(COLUMNS[family]) if has_columns and draw.random() < 0.6 else LITERALS[family])
     forms = FORMS[family] if family in FORMS and draw.random() < 0.85 else COMMON
+    if more and family in more and draw.random() < 0.4:
+        forms = more[family]
     form = choose(draw, draw.choice(forms.split(";")).strip())
-    operands = Operands(lambda own: expression(draw, family if own == "same" else own, depth - 1, has_columns))
+    operands = Operands(lambda own: expression(draw, family if own == "same" else own, depth - 1, has_columns, more))
     return form.format_map(operands)
 
 

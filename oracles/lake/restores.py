@@ -282,8 +282,11 @@ def restores(lake):
     for said, tables in [
         (lake.ndb("check", backup, fails=True), ["early"]),
         (lake.ndb("check", data_dir, fails=True), ["early"]),
-        (lake.ndb("restore", backup, "--data-dir", f"{lake.folder}/again", "--to", before), ["dropped", "early"]),
-        (lake.ndb("restore", backup, "--data-dir", f"{lake.folder}/newest"), ["early"]),
+        (
+            lake.ndb("restore", backup, "--data-dir", f"{lake.folder}/again", "--to", before, fails=True),
+            ["dropped", "early"],
+        ),
+        (lake.ndb("restore", backup, "--data-dir", f"{lake.folder}/newest", fails=True), ["early"]),
     ]:
         assert [table for table in ("dropped", "early", "late") if f"cold table {table}:" in said] == tables, said
     newest = lake.connect(lake.serve(name="newest"))

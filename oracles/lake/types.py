@@ -45,7 +45,17 @@ VALUES = {
     "int8": ["-9223372036854775808", "9223372036854775807"],
     "float4": [*FLOATS, "1e-45", "3.4028235e38"],
     "float8": [*FLOATS, "5e-324", "1.7976931348623157e308", "0.30000000000000004"],
-    "numeric": ["1.50", "0.000", "NaN", "Infinity", "-Infinity", "1e1000", "-1e-1000"],
+    "numeric": [
+        "1.50",
+        "0.000",
+        "-1250.5",
+        f"{'9' * 20}.{'9' * 18}",
+        "NaN",
+        "Infinity",
+        "-Infinity",
+        "1e1000",
+        "-1e-1000",
+    ],
     "numeric(1,0)": ["-9", "9"],
     "numeric(9,9)": ["-0.999999999", "0"],
     "numeric(18,2)": ["-9999999999999999.99", "1.5"],
@@ -158,6 +168,12 @@ NATIVE = {
     r"timestamp(\(\d\))?": ("timestamp", INFINITE),
     r"timestamptz(\(\d\))?": ("timestamptz", INFINITE),
 }
+# The types that cold files have as text, and that are published as decimals. These values do not fit there.
+COPIED = {
+    "numeric": ["NaN", "Infinity", "-Infinity", "1e1000", "-1e-1000"],
+    "numeric(60,5)": ["NaN", "9" * 55],
+    "numeric(3,-2)": [],
+}
 # What another engine must show for the value `e` of each Iceberg type.
 SHOWN = {
     "float": "e::float8",
@@ -184,6 +200,8 @@ class Case:
     shown: str = "format('%s', e)"
     is_list: bool = False
     table: str = None
+    # The values that a cold table holds, and that cannot be published.
+    unpublished: tuple = ()
 
 
 def is_supported(connection, statement):
@@ -204,6 +222,8 @@ def cases_of(connection, name):
     has_names = name.startswith("reg") and name not in ("regconfig", "regdictionary")
     if native:
         alone.iceberg, alone.shown = native, SHOWN.get(native, "e")
+    elif name in COPIED:
+        alone.iceberg, alone.shown, alone.unpublished = "decimal", "e", literals(COPIED[name])
     elif name.startswith("vector"):
         alone.iceberg, alone.shown, alone.is_list = "float", SHOWN["float"], True
     elif re.match("geometry|geography", name):
@@ -218,6 +238,11 @@ def cases_of(connection, name):
         others += [f"ARRAY[{value}]" for value in lacking]
         if native:
             yield Case(f"{spelled}[]", lists, others, native, alone.shown, True)
+        elif name in COPIED:
+            fitting = [value for value in values if value not in alone.unpublished]
+            unfit = others + [f"ARRAY[{value}]" for value in alone.unpublished]
+            lists[1] = f"ARRAY[{', '.join(fitting)}, NULL]"
+            yield Case(f"{spelled}[]", lists + unfit, [], "decimal", "e", True, unpublished=unfit)
         else:
             refused = [f"ARRAY[{value}]" for value in inexact]
             yield Case(f"{spelled}[]", lists + others, refused, shown="e::oid[]::text" if has_names else Case.shown)
@@ -254,6 +279,12 @@ def check_moves(connection, mover, case):
         if (found := exact_rows(connection, case)) != local:
             return f"in {place} {found} for {local}"
     connection.execute(f"ALTER TABLE {table} SET (iceberg = on)")
+    if unfit := [n for n, value in enumerate(case.values, 1) if value in case.unpublished]:
+        if refusal(connection, "REFRESH ICEBERG") != "22003":
+            return f"{case.unpublished} were published"
+        connection.execute(f"ALTER TABLE {table} SET TABLESPACE pg_default")
+        connection.execute(f"DELETE FROM {table} WHERE n = ANY (%s)", [unfit])
+        connection.execute(f"ALTER TABLE {table} SET TABLESPACE lake")
     return None
 
 

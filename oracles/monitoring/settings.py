@@ -20,7 +20,7 @@ COLUMNS = """SELECT relname, attname, format_type(atttypid, NULL) FROM pg_class 
 WHERE relname ~ '^pg_stat(io)?_' AND relkind = 'v' AND attnum > 0 ORDER BY 1, attnum"""
 # The members that differ on purpose.
 KNOWN = {
-    # They have no effect, so a session may set them.
+    # A superuser may also set them after connecting.
     ("changes", "log_connections"),
     ("changes", "log_disconnections"),
     # set_config does not change the modes of a transaction. SET TRANSACTION does.

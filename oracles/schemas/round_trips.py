@@ -332,7 +332,8 @@ COMMENT ON INDEX parted_pkey IS 'j'
 COMMENT ON EXTENSION citext IS 'k'
 """
 DATABASES = ("first", "printed", "restored", "loaded")
-# What pg_dump warns that it leaves out. It also loads rows before indexes. Only `ndb dump` must keep these.
+INCOMPLETE = "-c allow_incomplete_dump=on"
+# What pg_dump leaves out. It also loads rows before indexes. Only `ndb dump` must keep these.
 OWN_OBJECTS = """
 INSERT INTO of_regclass VALUES (9, 'later_index')
 CREATE FUNCTION overloaded(int) RETURNS int RETURN 1
@@ -404,7 +405,7 @@ class Run:
         return self.tool(self.ndb, "dump", "--url", self.url(database))
 
     def by_pg(self, database):
-        return re.sub(r"(?m)^\\(un)?restrict .*$", "", self.tool("pg_dump", self.url(database)))
+        return re.sub(r"(?m)^\\(un)?restrict .*$", "", self.tool("pg_dump", self.url(database), options=INCOMPLETE))
 
     def compare(self, what, first, second):
         """The order of statements follows the OIDs, so it may differ. So may the spelling of names in `public`."""
@@ -431,7 +432,7 @@ def check(run):
         run.make(first, statements + OBJECTS.strip().split("\n"))
         # PostgreSQL's form of the definitions must load. Only the stored form can be compared as text afterwards.
         for copy, is_stored in (("printed", "off"), ("restored", "on")):
-            archive, options = f"{run.folder}/{copy}.archive", f"-c stored_definitions={is_stored}"
+            archive, options = f"{run.folder}/{copy}.archive", f"{INCOMPLETE} -c stored_definitions={is_stored}"
             run.tool("pg_dump", "-Fc", "-f", archive, run.url("first"), options=options)
             run.tool("pg_restore", "-j", "2", "-d", run.url(copy), archive)
         run.compare("pg_restore changes", *(without_histories(run.by_ndb(name)) for name in ("first", "restored")))

@@ -47,18 +47,19 @@ export const query = ({ sql, params }: Statement, signal?: AbortSignal) =>
   requestJson<Result>("/v1/query", { json: { sql: marked(sql), params, read_only: true }, signal });
 
 /** Runs a statement that the user has asked for with a button. */
-export const execute = ({ sql, params }: Statement) =>
-  requestJson<Result>("/v1/query", { json: { sql: marked(sql), params } });
+export const execute = ({ sql, params }: Statement, signal?: AbortSignal) =>
+  requestJson<Result>("/v1/query", { json: { sql: marked(sql), params }, signal });
 
 /** Runs a statement that the user has typed. Its names follow the user's search path. */
-export const executeTyped = (sql: string) => requestJson<Result>("/v1/query", { json: { sql: withMark(sql) } });
+export const executeTyped = (sql: string, signal: AbortSignal) =>
+  requestJson<Result>("/v1/query", { json: { sql: withMark(sql) }, signal });
 
 /** Runs the statements of a form as one transaction, exactly as the form shows them. Returns the last result. */
-export async function executeAll(texts: string[]): Promise<Result> {
+export async function executeAll(texts: string[], signal: AbortSignal): Promise<Result> {
   const statements = texts.map((sql) => ({ sql }));
   // Some statements, such as BACKUP, cannot be in a list.
-  if (statements.length === 1) return requestJson<Result>("/v1/query", { json: statements[0] });
-  return (await requestJson<{ results: Result[] }>("/v1/query", { json: { statements } })).results.at(-1)!;
+  if (statements.length === 1) return requestJson<Result>("/v1/query", { json: statements[0], signal });
+  return (await requestJson<{ results: Result[] }>("/v1/query", { json: { statements }, signal })).results.at(-1)!;
 }
 
 /** Reads with a statement that contains the user's text. It can have no effect. */
@@ -71,7 +72,7 @@ export const queryTyped = (statement: Statement, rights: Rights | undefined, sig
 export const queryCsv = async ({ sql, params }: Statement) =>
   (
     await request("/v1/query", { json: { sql: marked(sql), params, read_only: true }, headers: { Accept: "text/csv" } })
-  ).blob();
+  ).text();
 
 /** Rows as objects, by the names of their columns. */
 export const records = <T>({ columns, rows }: Rows) =>

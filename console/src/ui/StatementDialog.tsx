@@ -1,10 +1,10 @@
 // Forms that change the database. Each shows its statements before it runs them, so they can also be copied into a migration.
 
-import { useMutation } from "@tanstack/react-query";
 import { Trash2 } from "lucide-react";
 import { useId, useState, type ComponentProps, type ReactNode } from "react";
 import { refresh } from "../api/cache";
 import { executeAll, type Result } from "../api/query";
+import { useWrite } from "../api/write";
 import { quoteText } from "../sql/text";
 import { Code } from "./Code";
 import { Button, CopyButton } from "./controls";
@@ -35,9 +35,7 @@ export function StatementDialog({ title, action, secret, size, children, outcome
   const form = useId();
   const statements = props.statements.filter((sql): sql is string => !!sql);
   const script = statements.map((sql) => `${secret ? sql.replaceAll(quoteText(secret), "<hidden>") : sql};`).join("\n");
-  const run = useMutation({
-    mutationFn: () => executeAll(statements),
-    gcTime: 0,
+  const run = useWrite((_: void, signal) => executeAll(statements, signal), onClose, {
     async onSuccess() {
       await refresh();
       props.onDone?.();
@@ -54,12 +52,12 @@ export function StatementDialog({ title, action, secret, size, children, outcome
     <Dialog
       title={title}
       size={size}
-      onClose={onClose}
+      onClose={run.cancel}
       footer={
         <>
           <ErrorNote error={run.error} />
           {script && <CopyButton text={() => script}>Copy SQL</CopyButton>}
-          <Button className="push" onClick={onClose}>
+          <Button className="push" onClick={run.cancel}>
             Cancel
           </Button>
           <Button

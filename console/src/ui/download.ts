@@ -1,25 +1,39 @@
 // Exports the rows that were received, so the statement does not run again.
 
-import { toJson, type Value } from "../api/json";
+import { toJson, withDigits, type Value } from "../api/json";
 import { records, type Rows } from "../api/query";
 import { kindOf, valueText, type Kind } from "../sql/values";
 
 /** An array as SQL reads it. In an array of documents, an array is an element and not a further dimension. */
 function arrayText(items: Value[], element: Kind): string {
   const isNested = element !== "json" && element !== "vector";
-  const text = (item: Value) =>
+  const text = (item: Value, at: number) =>
     item === null
       ? "NULL"
       : Array.isArray(item) && isNested
         ? arrayText(item, element)
-        : `"${valueText(item, element).replace(/["\\]/g, "\\$&")}"`;
+        : `"${valueText(withDigits(items, at, item), element).replace(/["\\]/g, "\\$&")}"`;
   return `{${items.map(text).join(",")}}`;
 }
 
-/** As `COPY` writes it: NULL is an empty field, and an empty text is quoted. */
+const quoted = (text: string) => `"${text.replaceAll('"', '""')}"`;
+
+/**
+ * Makes CSV safe to open in a spreadsheet. A field that would be taken for a formula gets an apostrophe in front. Some
+ * spreadsheets also split at semicolons and tabs, so fields with these are quoted.
+ */
+export const forSpreadsheet = (csv: string) =>
+  csv.replace(/"[^"]*(?:""[^"]*)*"|[^,\n]+/g, (field) => {
+    const isQuoted = field.startsWith('"');
+    const text = isQuoted ? field.slice(1, -1).replaceAll('""', '"') : field;
+    const isFormula = /^(\s*[=+\-@＝＋－＠]|[\t\r])/.test(text) && !/^-\d+(\.\d+)?(e[+-]?\d+)?$/i.test(text);
+    return isFormula ? quoted(`'${text}`) : /[;\t]/.test(text) ? quoted(text) : field;
+  });
+
+/** As `COPY` writes it: NULL is an empty field. An empty text is quoted, and so is `\.`, which would end the data. */
 function toCsv({ columns, rows }: Rows): string[] {
   const kinds = columns.map(({ type }) => kindOf(type));
-  const field = (text: string) => (/[",\r\n]|^$/.test(text) ? `"${text.replaceAll('"', '""')}"` : text);
+  const field = (text: string) => (/[",\r\n]|^(\\\.)?$/.test(text) ? quoted(text) : text);
   const lines = rows.map((row) =>
     row.map((value, at) =>
       value === null
@@ -31,7 +45,7 @@ function toCsv({ columns, rows }: Rows): string[] {
           ),
     ),
   );
-  return [columns.map(({ name }) => field(name)), ...lines].map((fields) => `${fields.join(",")}\n`);
+  return [columns.map(({ name }) => field(name)), ...lines].map((fields) => forSpreadsheet(`${fields.join(",")}\n`));
 }
 
 /** An array of objects. A repeated name gets the column's number. */
@@ -48,11 +62,11 @@ function toJsonArray({ columns, rows }: Rows): string[] {
   ];
 }
 
-export const download = (result: Rows, format: "csv" | "json") =>
-  saveFile(
-    new Blob(format === "csv" ? toCsv(result) : toJsonArray(result), { type: "application/octet-stream" }),
-    `result.${format}`,
-  );
+export function download({ columns, rows }: Rows, format: "csv" | "json") {
+  const exact = { columns, rows: rows.map((row) => row.map((value, at) => withDigits(row, at, value))) };
+  const parts = format === "csv" ? toCsv(exact) : toJsonArray(exact);
+  saveFile(new Blob(parts, { type: "application/octet-stream" }), `result.${format}`);
+}
 
 export function saveFile(content: Blob, name: string) {
   const href = URL.createObjectURL(content);

@@ -40,6 +40,17 @@ export function TextField({
   );
 }
 
+/** Whether a text is a duration with a unit. SQL reads a bare number as seconds. */
+export const hasUnit = (duration: string) => /[a-z:]/i.test(duration);
+
+/** A field for a duration, which asks for a missing unit. Its form must stay incomplete until `hasUnit` holds. */
+export function DurationField({ hint, ...field }: Field<string> & { hint?: string }) {
+  const lacksUnit = !!field.value && !hasUnit(field.value);
+  return (
+    <TextField {...field} aria-invalid={lacksUnit} hint={lacksUnit ? "Add a unit, such as hours or days." : hint} />
+  );
+}
+
 /** A field for SQL or JSON, which grows with its text. */
 export function CodeField({ label, value, onChange, placeholder }: Field<string> & { placeholder?: string }) {
   return (

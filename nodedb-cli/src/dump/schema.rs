@@ -80,7 +80,6 @@ struct Definitions {
     comments: Vec<Row>,
     /// PostgreSQL reads the dump.
     is_for_postgres: bool,
-    has_rows: bool,
 }
 
 const SCHEMAS: &str = "SELECT quote_ident(nspname), quote_ident(pg_get_userbyid(nspowner)) FROM pg_namespace \
@@ -304,7 +303,6 @@ impl Definitions {
             engines: ask(client, ENGINES).await?,
             comments: ask(client, COMMENTS).await?,
             is_for_postgres: dump.postgres,
-            has_rows: !dump.schema_only,
         };
         all.views.extend(ask(client, GRAPHS).await?);
         Ok(all)
@@ -773,13 +771,6 @@ impl Definitions {
                 out.define(Gap::Before, super::triggers::of_view(name, part))?;
             }
             routines.after(of_view[0].text(4), out)?;
-            let has_retention = |table: &Row| table.field(2).is_some();
-            if self.has_rows
-                && of_view[0].text(7) == INCREMENTAL
-                && self.engines.iter().any(has_retention)
-            {
-                eprintln!("left out: the frozen buckets of {name}, if it has any");
-            }
         }
         out.append(&replacements)
     }

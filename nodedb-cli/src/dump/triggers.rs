@@ -13,7 +13,12 @@ const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.re
      pg_get_triggerdef(t.oid), t.tgenabled, obj_description(t.oid, 'pg_trigger'), \
      quote_ident(pg_get_userbyid(c.relowner)), t.tgparentid <> 0, (t.tgtype & 64) <> 0 \
      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
-     ORDER BY 7, cardinality(partition_ancestors(c.oid)), 1, 2";
+     WHERE NOT t.tgisinternal ORDER BY 7, cardinality(partition_ancestors(c.oid)), 1, 2";
+
+/// The tables whose foreign keys `DISABLE TRIGGER ALL` has switched off.
+const UNCHECKED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
+     FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
+     WHERE t.tgisinternal AND t.tgenabled = 'D' ORDER BY 1";
 
 /// A query for the defaults and the `INSTEAD OF` triggers of views: the view's OID, whether it is a trigger, the name of the
 /// column or trigger, and the definition. They are dumped right after their views, because a routine with a `BEGIN ATOMIC`
@@ -47,6 +52,16 @@ pub async fn write(
     early: &mut Script,
 ) -> Result<Script> {
     let mut late: Script = Script::default();
+    // Before the triggers exist, because each has a state of its own. So has each partition.
+    for row in ask(client, UNCHECKED).await? {
+        let table = row.text(0);
+        if is_dumped(table) {
+            let [set, reset] = ["DISABLE", "ENABLE"]
+                .map(|own| format!("ALTER TABLE ONLY {table} {own} TRIGGER ALL"));
+            let item = Item::property(Kind::Setting, "STATE OF FOREIGN KEYS", table, &set);
+            early.define(Gap::After, item.in_table(table).removed_by(reset))?;
+        }
+    }
     for trigger in ask(client, TRIGGERS)
         .await?
         .iter()

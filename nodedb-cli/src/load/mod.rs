@@ -229,7 +229,9 @@ impl<'a> Loader<'a> {
 
     fn fault(&self, at: usize, failure: &Failure) -> anyhow::Error {
         let column = &self.columns[self.chosen[at]].0;
-        anyhow!("row {}, column \"{column}\": {failure}", self.row_number())
+        let hint = failure.hint().map(|hint| format!("\n  {hint}"));
+        let (row, hint) = (self.row_number(), hint.unwrap_or_default());
+        anyhow!("row {row}, column \"{column}\": {failure}{hint}")
     }
 
     /// Adds a row, its values in the order of the source's columns.

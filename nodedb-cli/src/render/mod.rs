@@ -75,8 +75,11 @@ fn joined(format: Format, fields: impl Iterator<Item = Option<String>>) -> Strin
             let field = field.replace('<', "\\<").replace('\r', "");
             field.replace('\n', "<br>")
         }
-        // An empty text is quoted, so that it differs from NULL.
-        _ if field.is_empty() || field.contains(['"', '\n', '\r']) || field.contains(delimiter) => {
+        // Without quotes, `COPY` reads an empty text as NULL, and a line with only `\.` as the end of the data.
+        _ if matches!(&*field, "" | "\\.")
+            || field.contains(['"', '\n', '\r'])
+            || field.contains(delimiter) =>
+        {
             format!("\"{}\"", field.replace('"', "\"\""))
         }
         _ => field,

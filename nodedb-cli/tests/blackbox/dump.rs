@@ -1,5 +1,7 @@
 //! `ndb dump` and `ndb load`: a loaded dump equals its source.
 
+mod whole;
+
 use std::path::Path;
 use std::process::{Command, Output};
 

@@ -73,6 +73,44 @@ fn no_row_is_committed_with_another_value() {
 }
 
 #[test]
+fn dates_need_a_format_unless_they_begin_with_the_year() {
+    let folder = Folder::new("import-dates");
+    let (csv, asked) = ("import - --format tsv --into t", "--date-format");
+    let cases = [
+        (
+            "sql",
+            "CREATE TYPE p AS (d date); CREATE TABLE t (d date, at timestamptz(0), a date[], r daterange, p p)",
+            "CREATE TABLE",
+        ),
+        (csv, "d\n04.05.1990\n", asked),
+        (csv, "d\n12/31/1990\n", asked),
+        (csv, "at\n4-5-90 10:00\n", asked),
+        (csv, "a\n{1990-01-01,04/05/1990}\n", asked),
+        (csv, "r\n[04/05/1990,)\n", asked),
+        (csv, "p\n(04/05/1990)\n", asked),
+        (
+            "import - --format ndjson --into t",
+            "{\"d\": \"04/05/1990\"}",
+            asked,
+        ),
+        ("sql --format csv", "SELECT count(*) FROM t", "\n0\n"),
+        (
+            csv,
+            "d\tat\n4 May 1990\tMay 4 1990 10:00 -0500\n1990/05/04\t1990-05-04T10:00:00Z\n",
+            "2 rows",
+        ),
+        (
+            "sql --format csv",
+            "SELECT DISTINCT d FROM t",
+            "d\n1990-05-04\n",
+        ),
+        // Without the quotes, `COPY` would end at this row.
+        ("sql --format csv", "SELECT '\\.' AS s", "s\n\"\\.\"\n"),
+    ];
+    check(&start(&folder), &folder, &cases);
+}
+
+#[test]
 fn files_create_tables_and_find_their_columns() {
     let folder = Folder::new("import-new");
     let (csv, json) = (

@@ -244,19 +244,13 @@ async fn pushes_triggers_and_pg_dump_lose_nothing_to_an_invalid_index() {
     let failed = "SELECT failures > 5 FROM ndb_consumers";
     until(&server, failed, "t").await;
 
-    let url = format!(
-        "postgres://test@{}/nodedb?application_name=pg_dump",
-        server.pg
+    let url = format!("postgres://test@{}/nodedb", server.pg);
+    let dumped = std::process::Command::new("pg_dump").arg(url).output();
+    let said = crate::import::text(&dumped.expect("pg_dump runs").stderr);
+    assert!(
+        said.contains("ERROR:  pg_dump leaves out the invalid indexes"),
+        "{said}"
     );
-    let connected = tokio_postgres::connect(&url, tokio_postgres::NoTls).await;
-    let (dumper, mut connection) = connected.expect("a connection");
-    let asked = "SELECT pg_catalog.set_config('search_path', '', false)";
-    tokio::spawn(async move { dumper.batch_execute(asked).await });
-    let mut notices = String::new();
-    while let Some(message) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
-        notices += &format!("{message:?}");
-    }
-    assert!(notices.contains("the constraint that it"), "{notices}");
 
     rows(&client, "REINDEX TABLE t").await;
     assert_eq!(push().await.json()["applied"], 1);

@@ -88,6 +88,74 @@ fn connections_and_slow_statements_are_logged_when_asked_for() {
 }
 
 #[test]
+fn settings_of_a_session_select_what_is_logged_at_any_level() {
+    let lines = logged(
+        &["--log-level", "error", "--log-parameters", "on"],
+        async |server, _| {
+            let client = server.connect().await;
+            for sql in [
+                "SELECT 'unasked'",
+                "DO $$ BEGIN RAISE LOG 'noted %', 1; RAISE NOTICE 'quiet'; END $$",
+                "SET log_statement = ddl",
+                "CREATE TABLE t (n INT)",
+                "INSERT INTO t VALUES (1)",
+                "SET log_statement = mod",
+                "PREPARE more AS INSERT INTO t VALUES (2)",
+                "EXECUTE more",
+                "TABLE t",
+                "SET log_statement = 'all'",
+                "SELECT 'asked'",
+                "CREATE USER ada PASSWORD 'hush'",
+                "SELECT 'postgres://ada:hush@host', 1",
+                "ALTER DATABASE nodedb SET log_connections = on",
+            ] {
+                client.batch_execute(sql).await.expect(sql);
+            }
+            let check = client
+                .query("SELECT $1::text AS password", &[&"hush"])
+                .await;
+            check.expect("a row");
+            let other = server.connect().await;
+            let refused = other
+                .batch_execute("SET ROLE ada; SET log_statement = none")
+                .await;
+            let code = refused.expect_err("no superuser").code().cloned();
+            assert_eq!(code.expect("a code").code(), "42501");
+        },
+    );
+    let statements = find(&lines, "statement").into_iter();
+    let statements = Vec::from_iter(statements.filter_map(|own| own["statement"].as_str()));
+    let expected = [
+        "CREATE TABLE t (n INT)",
+        "EXECUTE more",
+        "SELECT 'asked'",
+        "CREATE USER ada PASSWORD …",
+        "SELECT $1, $2",
+        "ALTER DATABASE nodedb SET log_connections = on",
+        "SELECT $1::text AS password",
+    ];
+    assert_eq!(statements, expected);
+    let raised = find(&lines, "raised").into_iter();
+    assert_eq!(Vec::from_iter(raised.map(|own| &own["text"])), ["noted 1"]);
+    assert_eq!(find(&lines, "connection opened").len(), 1);
+    assert!(!format!("{lines:?}").contains("hush"), "{lines:#?}");
+}
+
+#[test]
+fn settings_of_a_session_keep_values_of_errors_out_of_the_log() {
+    let lines = logged(&[], async |server, _| {
+        let client = server.connect().await;
+        let start = "CREATE TABLE t (s TEXT PRIMARY KEY); INSERT INTO t VALUES ('hush');
+            SET log_min_error_statement = panic; SET log_error_verbosity = terse";
+        client.batch_execute(start).await.expect("a row");
+        let again = client.batch_execute("INSERT INTO t VALUES ('hush')").await;
+        again.expect_err("a duplicate");
+    });
+    assert!(lines.iter().any(|own| own["code"] == "23505"), "{lines:#?}");
+    assert!(!format!("{lines:?}").contains("hush"), "{lines:#?}");
+}
+
+#[test]
 fn the_error_of_a_url_with_a_key_is_logged_without_it() {
     let lines = logged(&[], async |server, _| {
         let client = server.connect().await;

@@ -149,6 +149,22 @@ async fn call(server: &Server, token: Option<&str>, tool: &str, arguments: Json)
 }
 
 #[tokio::test]
+async fn integers_that_a_double_would_round_are_text() {
+    let folder = Folder::new("mcp-integers");
+    let server = Server::launch(&mut serving(&folder.path().join("data"), &["--cores", "1"]))
+        .expect("it serves");
+    let sql = "SELECT 9007199254740991, -9007199254740993, ARRAY[1, 9007199254740995], 0.5::float8";
+    let found = call(&server, None, "query", json!({"sql": sql})).await;
+    let row = json!([
+        9_007_199_254_740_991_u64,
+        "-9007199254740993",
+        "[1,9007199254740995]",
+        0.5
+    ]);
+    assert_eq!(found["rows"][0], row);
+}
+
+#[tokio::test]
 async fn search_fuses_the_rankings_that_the_caller_may_use() {
     let folder = Folder::new("mcp-search");
     let ((server, owner, _), token) = (open(&folder).await, token());

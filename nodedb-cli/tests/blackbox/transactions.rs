@@ -337,3 +337,36 @@ async fn requests_share_a_transaction_by_its_token() {
     assert_eq!(reply.status, 200);
     assert!(server.terminate().success());
 }
+
+#[tokio::test]
+async fn transaction_timeout_ends_a_session_whether_it_runs_or_waits() {
+    let folder = Folder::new("transaction-timeout");
+    let server = crate::users::start(&folder);
+    let watcher = server.connect().await;
+    let start = "CREATE TABLE t (n INT); SET transaction_timeout = '1h'; SELECT 1";
+    watcher.batch_execute(start).await.expect(start);
+
+    let busy = server.connect().await;
+    let failure = busy
+        .batch_execute("SET transaction_timeout = 50; SELECT pg_sleep(60)")
+        .await;
+    let code = failure.expect_err("it is too slow").code().cloned();
+    assert_eq!(code.expect("a code").code(), "25P04");
+
+    let idle = server.connect().await;
+    let open = "BEGIN; INSERT INTO t VALUES (1); SET LOCAL transaction_timeout = '1s'";
+    idle.batch_execute(open).await.expect(open);
+    // It waits for the other transaction to end.
+    let lock = "BEGIN; LOCK TABLE t; COMMIT";
+    watcher.batch_execute(lock).await.expect(lock);
+    idle.batch_execute("COMMIT")
+        .await
+        .expect_err("it has ended");
+    assert!(
+        watcher
+            .query("TABLE t", &[])
+            .await
+            .expect("no rows")
+            .is_empty()
+    );
+}

@@ -39,7 +39,7 @@ const STATEMENTS: &[&str] = &[
 const SETTINGS: &[&str] = &[
     "application_name", "bytea_output", "client_encoding", "client_min_messages", "datestyle", "extra_float_digits",
     "intervalstyle", "standard_conforming_strings", "timezone",
-    "idle_in_transaction_session_timeout", "lock_timeout", "statement_timeout",
+    "idle_in_transaction_session_timeout", "lock_timeout", "statement_timeout", "transaction_timeout",
     "default_transaction_isolation", "default_transaction_read_only", "transaction_isolation", "transaction_read_only",
     "default_text_search_config", "hnsw.ef_search", "hnsw.iterative_scan", "vector_recall",
     "pg_trgm.similarity_threshold", "pg_trgm.strict_word_similarity_threshold", "pg_trgm.word_similarity_threshold",

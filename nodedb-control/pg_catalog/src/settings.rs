@@ -7,8 +7,10 @@ pub mod accuracy;
 pub mod description;
 mod executor;
 mod fixed;
+mod follower_reads;
 mod ineffective;
 pub mod lock_timeouts;
+pub mod log;
 pub mod plpgsql;
 mod restrictions;
 pub mod server;
@@ -32,6 +34,9 @@ use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Failure, Result, SqlState};
 
 use accuracy::Accuracy;
+pub use fixed::is_unsupported;
+use follower_reads::FOLLOWER_READS;
+pub use follower_reads::FollowerReads;
 use lock_timeouts::LockTimeouts;
 pub use restrictions::check_may_set;
 use restrictions::{
@@ -46,6 +51,8 @@ pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSIO
 pub const SESSION_USER: &str = "session_authorization";
 /// The setting that switches off triggers and foreign keys. Only a superuser may set it.
 pub const REPLICATION_ROLE: &str = "session_replication_role";
+const ALLOW_INCOMPLETE_DUMP: &str = "allow_incomplete_dump";
+const TRANSACTION_TIMEOUT: &str = "transaction_timeout";
 const EF_SEARCH: &str = "hnsw.ef_search";
 const SYSTEM_TIME: &str = "system_time";
 const VECTOR_RECALL: &str = "vector_recall";
@@ -91,6 +98,7 @@ const fn setting(
 /// Every setting, sorted by lower-case name.
 #[rustfmt::skip]
 const TABLE: &[Definition] = &[
+    setting(ALLOW_INCOMPLETE_DUMP, "off", false, Some(on_or_off), "Whether pg_dump gets a warning instead of an error for what it leaves out."),
     setting("application_name", "", true, Some(cut_as_name), "Name of the client program."),
     setting(BACKFILL_MODE, "off", false, Some(on_or_off), "Whether UPDATE runs as the owner of its table, and without the table's triggers; only for those who may alter the table."),
     setting("bytea_output", "hex", false, Some(|v| only(v, &["hex", "escape"], &[])), "Output format of bytea."),
@@ -123,7 +131,15 @@ const TABLE: &[Definition] = &[
     setting("lock_timeout", "0", false, Some(duration), "Longest wait for a lock."),
     setting("lc_collate", "C", false, None, "The default collation."),
     setting("lc_ctype", "C", false, None, "The classes of characters."),
+    setting(log::CONNECTIONS, "off", false, Some(on_or_off), "Whether connections of the PostgreSQL and native protocols are logged; for a role or a database."),
+    setting(log::DISCONNECTIONS, "off", false, Some(on_or_off), "Whether the end of such a connection is logged."),
+    setting(log::DURATION, "off", false, Some(on_or_off), "Whether the duration of each statement is logged."),
+    setting(log::VERBOSITY, "default", false, Some(|v| only(v, &["terse", "default", "verbose"], &[])), "With terse, errors are logged without their details."),
     setting(SLOW_STATEMENTS, "-1", false, Some(server::threshold), "Statements that take at least this long are logged; -1 logs none. Only a superuser can override the server's value."),
+    setting(log::ERROR_STATEMENTS, "error", false, Some(log::severity), "Above error, a failed statement is logged without its text."),
+    setting(log::MESSAGES, "warning", false, Some(log::severity), "Least severe level of RAISE and of a client's errors that is logged; log ranks above error."),
+    setting(log::PARAMETER_BYTES, "-1", false, Some(ineffective::quantity), "Length to which the log cuts a parameter; 0 logs none, and -1 is the server's limit."),
+    setting(log::STATEMENTS, "none", false, Some(|v| only(v, &["none", "ddl", "mod", "all"], &[])), "Statements that are logged when they start: none, ddl, mod (also writes) or all."),
     setting("max_connections", "10000", false, None, "Maximum number of sessions on the node."),
     setting("max_function_args", "100", false, None, "PostgreSQL's limit, for clients that size buffers by it."),
     setting("max_identifier_length", "63", false, None, "Maximum length of a name, in bytes."),
@@ -153,35 +169,11 @@ const TABLE: &[Definition] = &[
     setting("TimeZone", "UTC", true, Some(style::time_zone), "Time zone of the session."),
     setting("transaction_isolation", "read committed", false, None, "Isolation of the present transaction."),
     setting("transaction_read_only", "off", false, None, "Whether the present transaction is read-only."),
+    setting(TRANSACTION_TIMEOUT, "0", false, Some(duration), "Maximum duration of a transaction, after which its session is terminated; 0 is no limit."),
     setting(TRUSTED_OWNERS, "*", false, Some(role_names), "Roles whose tables, views and routines a statement may read, write or call, beside superusers and its own role; * is all."),
     setting(VECTOR_RECALL, "0.98", false, Some(recall), "Mean recall that nearest-neighbour searches aim at; 1 is exact."),
     setting("xmloption", "content", false, Some(|v| only(v, &["content", "document"], &[])), "For XML, which is kept as text."),
 ];
-
-const FOLLOWER_READS: &str = "follower_reads";
-
-impl FollowerReads {
-    fn named(value: &str) -> Option<FollowerReads> {
-        match on_or_off(value).as_deref() {
-            Ok("on") => Some(FollowerReads::On),
-            Ok(_) => Some(FollowerReads::Off),
-            Err(_) => value
-                .eq_ignore_ascii_case("stale")
-                .then_some(FollowerReads::Stale),
-        }
-    }
-
-    /// Reads the value of `follower_reads` from the settings of a new connection. Fails with 22023 for an unknown value.
-    pub fn among<'a>(settings: impl Iterator<Item = (&'a str, &'a str)>) -> Result<FollowerReads> {
-        let given = settings.filter(|(name, _)| name.eq_ignore_ascii_case(FOLLOWER_READS));
-        let value = given.last().map_or("off", |(_, value)| value);
-        FollowerReads::named(value).ok_or_else(|| {
-            let message = format!("invalid value for parameter \"{FOLLOWER_READS}\": \"{value}\"");
-            Failure::new(SqlState::InvalidParameterValue, message)
-                .with_hint("Available values: off, on, stale.")
-        })
-    }
-}
 
 /// The values of a session's settings.
 #[derive(Debug, Clone)]
@@ -197,6 +189,7 @@ pub struct Settings {
     timeout_ns: Option<u64>,
     /// Of `idle_in_transaction_session_timeout`.
     idle_ns: Option<u64>,
+    is_of_pg_dump: bool,
     style: Style,
     encoding: Encoding,
     text: TextSettings,
@@ -228,6 +221,7 @@ impl Settings {
             reported: Vec::new(),
             timeout_ns: None,
             idle_ns: None,
+            is_of_pg_dump: false,
             style: Style::default(),
             encoding: Encoding::default(),
             text: TextSettings::default(),
@@ -434,6 +428,10 @@ impl Settings {
             let names = schemas(&self.value(definition)).unwrap_or_default();
             self.path = names.into_iter().map(Arc::from).collect();
         }
+        // A job may give `pg_dump` another name. It still sets these two, which applications do not combine.
+        let is = |name: &str, wanted: &str| self.values.get(name).is_some_and(|own| own == wanted);
+        self.is_of_pg_dump = is("application_name", "pg_dump")
+            || is("search_path", "") && is("synchronize_seqscans", "off");
         if definition.name == "statement_timeout" {
             self.timeout_ns = self.duration_ns("statement_timeout");
         }
@@ -515,6 +513,22 @@ impl Settings {
     /// The value of `idle_in_transaction_session_timeout`, in nanoseconds.
     pub fn idle_ns(&self) -> Option<u64> {
         self.idle_ns
+    }
+
+    /// The value of `transaction_timeout`, in nanoseconds.
+    pub fn transaction_timeout_ns(&self) -> Option<u64> {
+        let ms = parse_duration(self.values.get(TRANSACTION_TIMEOUT)?)?;
+        (ms > 0).then_some(ms * 1_000_000)
+    }
+
+    /// Whether these are the settings of a session of `pg_dump`.
+    pub fn is_of_pg_dump(&self) -> bool {
+        self.is_of_pg_dump
+    }
+
+    pub fn allows_incomplete_dump(&self) -> bool {
+        let value = self.values.get(ALLOW_INCOMPLETE_DUMP);
+        value.is_some_and(|value| value == "on")
     }
 
     pub fn text(&self) -> &TextSettings {
@@ -868,18 +882,6 @@ fn moment(value: &str) -> std::result::Result<String, Refusal> {
     } else {
         Err(Refusal::Invalid)
     }
-}
-
-/// The setting `follower_reads`: whether a follower node of a cluster may serve a session's reads itself, instead of
-/// relaying the session to the leader.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FollowerReads {
-    Off,
-    /// The session may run on a follower. Each statement sees every commit that was acknowledged before it began.
-    On,
-    /// The session may read from a follower node, even if the cluster has no leader. It sees only the commits that the
-    /// follower has applied, so the data may be out of date.
-    Stale,
 }
 
 #[cfg(test)]

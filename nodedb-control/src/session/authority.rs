@@ -465,9 +465,9 @@ impl Session {
         self.registered
             .activity
             .set_application(subject.unwrap_or(&application));
-        self.registered
-            .activity
-            .set_slow_ns(self.settings.slow_ns());
+        self.registered.activity.set_log(self.settings.log());
+        let (limit_ns, id) = (self.settings.transaction_timeout_ns(), self.registered.id);
+        super::time_limit::follow(&mut self.time_limit, limit_ns, &self.worker, id);
         let checks_bodies = self.settings.get("check_function_bodies");
         let is_loading = checks_bodies.is_ok_and(|value| value == "off");
         self.registered.activity.set_loading(is_loading);

@@ -8,6 +8,8 @@ use nodedb_bridge::port::BackupReport;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::schedule;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_transaction::catalog::consumer::shown;
+use nodedb_transaction::execute::compute::offload;
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -41,6 +43,7 @@ pub(super) async fn backup(
     deadline: &Deadline,
 ) -> Result<Execution> {
     let report = deadline.guard(make_backup(session, directory)).await??;
+    check_cold_files(session, deadline).await?;
     let (until, copied_bytes) = (report.until.0, report.copied_bytes);
     tracing::info!(directory, until, copied_bytes, "a backup is complete");
     let moment = |unix_ms: u64| Value::TimestampTz(unix_ms as i64 * 1000);
@@ -54,6 +57,33 @@ pub(super) async fn backup(
     let columns = backup_columns();
     let batches = rows(&columns, vec![values])?;
     Ok(Execution::ready(columns, Tag::Plain("BACKUP"), batches))
+}
+
+/// A backup names the files of cold tables, and does not copy them. Fails if one is missing or has another size.
+async fn check_cold_files(session: &Session, deadline: &Deadline) -> Result<()> {
+    let worker = &session.worker;
+    for catalog in worker.node.catalogs.snapshots() {
+        for table in catalog.all_collections() {
+            let Some(cold) = &table.properties.cold else {
+                continue;
+            };
+            let (files, set) = (worker.node.file_sets()?, cold.set.clone());
+            let Err(failure) = offload(worker, deadline, move || files.check(&set, false)).await
+            else {
+                continue;
+            };
+            // The table may have been dropped or moved meanwhile, and its files deleted.
+            let now = worker.node.catalogs.get(catalog.database_id());
+            let now = now.and_then(|own| own.load().collection_by_id(table.id).cloned());
+            if now.is_some_and(|own| own.properties.cold.as_ref() == Some(cold)) {
+                let (name, database) = (shown(&table.name), &catalog.database().name);
+                return Err(failure.with_detail(format!(
+                    "The backup was written, but it cannot restore the cold table {name} of database {database} without its files."
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn make_backup(session: &Session, directory: &str) -> Result<BackupReport> {

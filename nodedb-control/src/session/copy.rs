@@ -326,9 +326,11 @@ impl Session {
         context.sequences = self.sequence_calls(&bound, false);
         environment.sequences = context.sequences.clone().map(|calls| calls as _);
         let is_held = bound.holds_rows() || filter.is_some();
+        let running = self.activity().run(text, &Arc::default());
+        running.log_as(|| nodedb_query::settings::log::Statements::Mod);
         Ok(CopyIn {
             catalog,
-            running: self.activity().run(text, &Arc::default()),
+            running,
             settings,
             context,
             input: Input::new(options.dialect.as_ref()),

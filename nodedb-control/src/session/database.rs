@@ -10,13 +10,12 @@ use nodedb_bridge::budget::meter::Allowance;
 use nodedb_ddl::{locks, statement};
 use nodedb_expr::catalog::{PlanInputs, SessionInfo};
 use nodedb_query::restricted;
-use nodedb_query::settings::{FollowerReads, Settings, check_may_set};
+use nodedb_query::settings::{FollowerReads, Settings, check_may_set, is_unsupported};
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::database::{Action, DatabaseStatement, StoredSetting};
 use nodedb_sql::statement::role::RoleStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_transaction::catalog::Snapshot;
-use nodedb_transaction::catalog::object::Kind;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::{Activity, Origin, Recipients};
 use nodedb_transaction::node::cancel::Deadline;
@@ -27,7 +26,7 @@ use nodedb_transaction::transaction::locks::advisory::SessionLocks;
 use nodedb_transaction::transaction::sequence_calls::SessionEffects;
 use nodedb_types::notice::Level;
 use nodedb_types::role::{Right, Role};
-use nodedb_types::{Collection, DatabaseId, Failure, Result, SqlState};
+use nodedb_types::{DatabaseId, Failure, Result, SqlState};
 
 use super::budget::Spending;
 use super::execution::{Execution, Tag};
@@ -101,6 +100,9 @@ impl Session {
             .client
             .map(|_| stored_settings(&catalog, role))
             .unwrap_or_default();
+        // An earlier release may have stored a value that is refused now. It must not lock anybody out.
+        let (ignored, stored): (Vec<_>, Vec<_>) =
+            (stored.into_iter()).partition(|(name, value)| is_unsupported(name, value));
         let mut settings: Vec<(&str, &str)> = stored
             .iter()
             .map(|(name, value)| (&**name, &**value))
@@ -120,6 +122,12 @@ impl Session {
             own.inputs.default_style = Some(defaults.style().clone());
             own.end_user.default_text = defaults.text().clone();
             session.login.defaults = Some(Box::new(defaults));
+        }
+        for (name, value) in ignored {
+            let message = format!("the stored setting {name} = \"{value}\" is not supported");
+            let warning = Failure::new(SqlState::Warning, message)
+                .with_hint("Remove it with ALTER ROLE or ALTER DATABASE and RESET.");
+            session.notify_client(Level::Warning, warning);
         }
         if terms.is_some_and(|own| own.restriction.is_read_only) {
             session.confine();
@@ -241,6 +249,7 @@ impl Session {
             kept: kept::Kept::new(node, claimant, counted, spending, &registered),
             registered,
             timeout_ns: None,
+            time_limit: None,
             block: transaction::Block::default(),
             commits: Default::default(),
             effects: SessionEffects::new(locks),
@@ -319,101 +328,22 @@ impl Session {
         )
     }
 
-    /// If the client is `pg_dump`, warns it about the objects that its dump will leave out. This runs when `pg_dump` calls
-    /// `set_config`, which it does once after connecting.
-    pub(super) fn warn_of_incomplete_dump(&self) {
-        if self
-            .settings
-            .get("application_name")
-            .is_ok_and(|name| name != "pg_dump")
-        {
-            return;
+    /// If the client is `pg_dump`, fails with 0A000 for the first message of `omitted`, which [`super::pg_dump`] computes.
+    pub(super) fn check_pg_dump(
+        &self,
+        omitted: impl FnOnce(&Arc<Snapshot>) -> Result<Vec<String>>,
+    ) -> Result<()> {
+        if !self.settings.is_of_pg_dump() {
+            return Ok(());
         }
-        let catalog = self.worker.catalog.load();
-        let has_fields = |table: &Arc<Collection>| {
-            table
-                .document()
-                .is_some_and(|at| table.columns[at].is_hidden)
-        };
-        let kinds = [
-            (
-                "change streams or consumers",
-                catalog.all_streams().next().is_some(),
-            ),
-            (
-                "options of topics",
-                catalog.all_collections().any(|table| table.is_topic()),
-            ),
-            (
-                "schedules",
-                catalog
-                    .all_objects()
-                    .any(|object| object.header().kind == Kind::Schedule),
-            ),
-            (
-                "models and embeddings",
-                catalog.all_models().next().is_some(),
-            ),
-            (
-                "sync options and subscriptions",
-                catalog
-                    .all_collections()
-                    .any(|table| table.properties.takes_part_in_sync()),
-            ),
-            ("peers", catalog.all_peers().next().is_some()),
-            ("auth providers", catalog.auth_providers().next().is_some()),
-            (
-                "grants of restricted access",
-                catalog
-                    .all_collections()
-                    .map(|table| &table.access)
-                    .chain(catalog.all_objects().map(|own| own.header().access))
-                    .any(|access| !access.opened.is_empty()),
-            ),
-            (
-                "masks",
-                catalog
-                    .all_collections()
-                    .any(|table| !table.policies.masks.is_empty()),
-            ),
-            ("property graphs", catalog.all_graphs().next().is_some()),
-            (
-                "histories and periods",
-                catalog.all_collections().any(|table| {
-                    table.properties.versioning.is_some() || table.properties.period.is_some()
-                }),
-            ),
-            (
-                "undeclared fields of documents",
-                catalog.all_collections().any(has_fields),
-            ),
-        ];
-        let missing: Vec<&str> = kinds
-            .into_iter()
-            .filter_map(|(kind, exists)| exists.then_some(kind))
-            .collect();
-        if !missing.is_empty() {
-            let warning = Failure::new(
-                SqlState::Warning,
-                format!(
-                    "pg_dump leaves out the {} of this database",
-                    missing.join(", ")
-                ),
-            );
-            self.notify_client(
-                Level::Warning,
-                warning.with_hint("Use ndb dump for a complete dump."),
-            );
-        }
-        for index in catalog.all_indexes().filter(|own| catalog.is_invalid(own)) {
-            let mut message = format!("pg_dump leaves out the invalid index \"{}\"", index.name);
-            if index.is_enforcing() {
-                message += " and the constraint that it enforces";
+        for message in omitted(&self.catalog())? {
+            if !self.settings.allows_incomplete_dump() {
+                let hint = "Use ndb dump, or accept the loss with PGOPTIONS='-c allow_incomplete_dump=on'.";
+                return Err(Failure::new(SqlState::FeatureNotSupported, message).with_hint(hint));
             }
-            let warning = Failure::new(SqlState::Warning, message);
-            let hint = "Run REINDEX first, or use ndb dump.";
-            self.notify_client(Level::Warning, warning.with_hint(hint));
+            self.notify_client(Level::Warning, Failure::new(SqlState::Warning, message));
         }
+        Ok(())
     }
 
     /// Validates a setting that a statement stores as a default of a database or a role. It replaces the value in

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::key_operation::{KeyOperation, PlacedOperation};
 use nodedb_expr::name::qualified;
+use nodedb_query::settings::log::Statements;
 use nodedb_transaction::catalog::{Snapshot, key_value};
 use nodedb_transaction::node::Counters;
 use nodedb_transaction::node::batches::OperationTables;
@@ -53,6 +54,15 @@ impl Shape {
     pub fn find<'c>(&self, catalog: &'c Snapshot) -> Option<&'c Arc<Collection>> {
         let table = catalog.collection(&self.name);
         table.filter(|table| check(table, self).is_ok())
+    }
+}
+
+/// The lowest value of `log_statement` that logs a command.
+fn class_in_log(writes: bool) -> Statements {
+    if writes {
+        Statements::Mod
+    } else {
+        Statements::All
     }
 }
 
@@ -161,6 +171,7 @@ impl Session {
             return None;
         }
         let running = self.activity().run(command, &Arc::default());
+        running.log_as(|| class_in_log(writes));
         let kind = Kind {
             on: &tables.on,
             catalog_version: tables.catalog_version,
@@ -199,6 +210,7 @@ impl Session {
             let counters = &self.worker.node.counters;
             Counters::add(&counters.statements, operations.len() as u64);
             let running = self.activity().run(command, &Arc::default());
+            running.log_as(|| Statements::Mod);
             let refused = tables.denied.iter().flatten().next().cloned();
             let refused = refused.or_else(|| self.check_writable(command).err());
             let found = match refused {
@@ -232,6 +244,7 @@ impl Session {
             let counters = &self.worker.node.counters;
             Counters::add(&counters.statements, operations.len() as u64);
             let running = self.activity().run(command, &Arc::default());
+            running.log_as(|| class_in_log(writes));
             let run = async {
                 tables.check(writes)?;
                 let deadline = self.deadline();

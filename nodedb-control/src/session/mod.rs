@@ -31,6 +31,7 @@
 //! | [`end_user`], [`budget`] | restricted sessions; the ceilings of a role |
 //! | `maintenance` | the sessions of background jobs; `backfill_mode` |
 //! | `confined`, `trace` | sessions that can only read; the spans of statements |
+//! | `pg_dump`, `time_limit` | what a dump would leave out; `transaction_timeout` |
 
 pub mod access_token;
 mod advisory;
@@ -56,6 +57,7 @@ pub mod maintenance;
 pub mod notices;
 mod notification;
 pub mod padding;
+mod pg_dump;
 mod plpgsql;
 mod policy_changes;
 pub mod portal;
@@ -66,6 +68,7 @@ pub mod services;
 mod set_config;
 mod statistics;
 mod temporary;
+mod time_limit;
 mod trace;
 pub mod transaction;
 pub mod transient;
@@ -128,6 +131,7 @@ pub struct Session {
     registered: Registered,
     /// Overrides `statement_timeout` for one statement, in nanoseconds.
     timeout_ns: Option<u64>,
+    time_limit: Option<time_limit::Watch>,
     block: transaction::Block,
     commits: CommitCounter,
     /// Its advisory locks, and its values of `currval`.
@@ -397,9 +401,14 @@ impl Session {
         let deadline_ns = deadline.deadline_ns;
         let measurement = self.measure(prepared, &mut deadline);
         let running = self.activity().run(prepared.text(), parameters);
+        running.log_as(|| statistics::class_in_log(self, prepared));
+        let omitted = |catalog: &_| {
+            pg_dump::omitted_definitions(&self.worker, catalog, &prepared.parsed.statement)
+        };
         let mut slot = None;
         let mut admitted = self
             .admit(&prepared.parsed.statement)
+            .and_then(|()| self.check_pg_dump(omitted))
             .and_then(|()| budget::begin(self, &prepared.parsed.statement))
             .map(|taken| slot = taken);
         // The end of a transaction has no slot, and releases its locks without a pause.
@@ -502,6 +511,7 @@ impl Session {
                 let parameters = prepared.values(parameters);
                 if let Kind::Bound(bound) | Kind::Explain { bound, .. } = &prepared.kind {
                     self.check_objects(bound)?;
+                    self.check_pg_dump(|catalog| Ok(pg_dump::omitted_values(catalog, bound)))?;
                     if bound.shows_core_counters() {
                         deadline
                             .guard(monitor::collect_cores(&self.worker))

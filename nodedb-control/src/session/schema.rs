@@ -634,18 +634,21 @@ impl Session {
     }
 }
 
-/// Runs `REFRESH ICEBERG`, and returns the tag of the new snapshots.
+/// Runs `REFRESH ICEBERG`, and returns the tag of the new snapshots. If a table was left out, it fails after its commit.
 pub(super) async fn refresh_iceberg(session: &Session, deadline: &Deadline) -> Result<Execution> {
     const TAG: &str = "REFRESH ICEBERG";
     session.check_alone(TAG)?;
-    let number = Rc::new(Cell::new(0));
+    let number = Rc::new(Cell::new(Ok(0)));
     let published = number.clone();
     let task = move |ddl, mut stop| async move {
         published.set(iceberg::refresh::run(&ddl, &mut stop).await?);
         Ok(Outcome::Done)
     };
     session.change_schema(TAG, deadline, boxed(task)).await?;
-    let (columns, tag) = (utility::tag_columns(), iceberg::state::tag(number.get()));
+    let (columns, tag) = (
+        utility::tag_columns(),
+        iceberg::state::tag(number.replace(Ok(0))?),
+    );
     let batches = utility::rows(&columns, vec![vec![Value::Text(tag)]])?;
     Ok(Execution::ready(columns, Tag::Plain(TAG), batches))
 }

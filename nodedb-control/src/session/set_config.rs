@@ -49,7 +49,6 @@ async fn apply(
         session.settings.go_back_to(before);
     }
     session.settings_changed();
-    session.warn_of_incomplete_dump();
     let columns = set_config_columns(set);
     let batches = rows(&columns, vec![changed?])?;
     Ok(Execution::ready(columns, Tag::Rows("SELECT"), batches))

@@ -7,8 +7,10 @@ use futures::{StreamExt, stream};
 use nodedb_bridge::examined::Examined;
 use nodedb_expr::extension::STAT_STATEMENTS;
 use nodedb_query::plans::Prepared;
+use nodedb_query::settings::log::Statements;
 use nodedb_sql::normalize::{fingerprint, without_constants};
-use nodedb_sql::parse::{Parsed, Statement, without_secrets};
+use nodedb_sql::parse::{Parsed, Statement, parse, without_secrets};
+use nodedb_sql::statement::Class;
 use nodedb_sql::statement::cursor::PreparedStatement;
 use nodedb_transaction::execute::analyze;
 use nodedb_transaction::node::activity::{Origin, now_us};
@@ -108,6 +110,29 @@ impl Measurement {
             .statements
             .record(self.key, took_ns, rows, &self.examined, text);
     }
+}
+
+/// Returns the lowest value of `log_statement` that logs a statement. An `EXECUTE` counts as the statement that it runs.
+pub(super) fn class_in_log(session: &Session, prepared: &Prepared) -> Statements {
+    let of = |parsed: &Parsed| match &parsed.statement {
+        Statement::AccessToken(_) => Statements::Ddl,
+        _ if parsed.syntax.class == Class::Schema => Statements::Ddl,
+        _ if parsed.writes() => Statements::Mod,
+        _ => Statements::All,
+    };
+    if let Statement::Prepared(own) = &prepared.parsed.statement
+        && let PreparedStatement::Execute { name, .. } = &**own
+    {
+        return match session.executable(name) {
+            Ok(KeptStatement::Whole(named)) => of(&named.parsed),
+            Ok(evicted) => {
+                let all = parse(&evicted.text()).unwrap_or_default();
+                all.first().map_or(Statements::Mod, of)
+            }
+            Err(_) => Statements::All,
+        };
+    }
+    of(&prepared.parsed)
 }
 
 impl Session {

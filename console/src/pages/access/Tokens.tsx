@@ -6,7 +6,7 @@ import { useSession } from "../../api/session";
 import { moment, parseTime } from "../../format";
 import { quoteName, quoteText } from "../../sql/text";
 import { Badge, Card, CopyButton } from "../../ui/controls";
-import { SelectField, TextField, useForm } from "../../ui/fields";
+import { DurationField, hasUnit, SelectField, TextField, useForm } from "../../ui/fields";
 import { List } from "../../ui/List";
 import { DialogButton, DropButton, StatementDialog, type Closable } from "../../ui/StatementDialog";
 import { Empty, Loaded, Note } from "../../ui/states";
@@ -87,7 +87,7 @@ function TokenDialog({ onClose }: Closable) {
     <StatementDialog
       title="New token"
       action="Create"
-      statements={[name && !isImpossible && sql]}
+      statements={[name && hasUnit(lifetime) && !isImpossible && sql]}
       onClose={onClose}
       outcome={({ rows }) => (
         <>
@@ -102,7 +102,7 @@ function TokenDialog({ onClose }: Closable) {
         <SelectField label="Role" options={roles.map(({ name }) => name)} {...bind("role")} />
       </div>
       <div className="pair">
-        <TextField label="Valid for" {...bind("lifetime")} />
+        <DurationField label="Valid for" {...bind("lifetime")} />
         <SelectField
           label="Rights"
           options={[UNRESTRICTED, "restricted", "restricted read only"]}

@@ -27,12 +27,12 @@ export function CellEditor({
   const value = typed === undefined ? old : typed;
   const save = (value: string | null) =>
     value === old
-      ? onClose()
+      ? write.cancel()
       : write.isPending || write.mutate(updateRow(table, key, [{ column, old, value: withLineEnds(value, old) }]));
 
   function onKeyDown(event: KeyboardEvent) {
     if (event.nativeEvent.isComposing) return;
-    if (event.key === "Escape") onClose();
+    if (event.key === "Escape") write.cancel();
     if (event.key !== "Enter" || event.shiftKey || event.target instanceof HTMLButtonElement) return;
     event.preventDefault();
     save(value);
@@ -52,7 +52,7 @@ export function CellEditor({
             Set NULL
           </Button>
         )}
-        <Button className="push" variant="ghost" isSmall onClick={onClose}>
+        <Button className="push" variant="ghost" isSmall onClick={write.cancel}>
           Cancel
         </Button>
         <Button variant="primary" isSmall isBusy={stored.isLoading || write.isPending} onClick={() => save(value)}>

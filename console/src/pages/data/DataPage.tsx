@@ -26,7 +26,7 @@ import { Parameters, quoteName } from "../../sql/text";
 import { kindOf } from "../../sql/values";
 import { dimensionsOf, restoreSettings } from "../../ui/chart/settings";
 import { Button, PageHead, Segments } from "../../ui/controls";
-import { saveFile } from "../../ui/download";
+import { forSpreadsheet, saveFile } from "../../ui/download";
 import { Grid, type Sort } from "../../ui/Grid";
 import { DialogButton } from "../../ui/StatementDialog";
 import { Empty, ErrorNote, Loaded, Loading, Note } from "../../ui/states";
@@ -142,7 +142,8 @@ function TableRows({ table }: { table: Table }) {
   });
   const orderBy = sort || key.length ? `\nORDER BY ${(key.length ? order : order.slice(0, 1)).join(", ")}` : "";
   const exporting = useMutation({
-    mutationFn: async () => saveFile(await queryCsv(select(orderBy)), `${table.name}.csv`),
+    mutationFn: async () =>
+      saveFile(new Blob([forSpreadsheet(await queryCsv(select(orderBy)))], { type: "text/csv" }), `${table.name}.csv`),
   });
 
   function editorOf(row: number, at: number, onClose: () => void) {

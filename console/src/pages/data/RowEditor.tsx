@@ -26,7 +26,7 @@ export function RowEditor({ table, rowKey, onClose }: { table: Table; rowKey?: V
   return (
     <Dialog
       title={`${rowKey ? "Row of" : "New row in"} ${table.label}`}
-      onClose={onClose}
+      onClose={write.cancel}
       footer={
         <>
           <ErrorNote error={write.error} />
@@ -35,7 +35,7 @@ export function RowEditor({ table, rowKey, onClose }: { table: Table; rowKey?: V
               {isDeleting ? "Really delete" : "Delete"}
             </Button>
           )}
-          <Button className="push" onClick={onClose}>
+          <Button className="push" onClick={write.cancel}>
             Cancel
           </Button>
           <Button variant="primary" isBusy={write.isPending} disabled={!!rowKey && changes.size === 0} onClick={save}>

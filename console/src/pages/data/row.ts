@@ -1,10 +1,11 @@
 // Reads and writes one row by its key. Values are in the server's text form.
 
-import { useMutation, useQuery } from "@tanstack/react-query";
+import { useQuery } from "@tanstack/react-query";
 import { refresh } from "../../api/cache";
 import type { Table } from "../../api/catalog";
 import type { Value } from "../../api/json";
 import { execute, query, type Column, type Statement } from "../../api/query";
+import { useWrite } from "../../api/write";
 import { Parameters, quoteName } from "../../sql/text";
 import { kindOf, sqlAsText, valueText } from "../../sql/values";
 
@@ -42,13 +43,14 @@ export const useStoredRow = (table: Table, columns: Column[], key?: Value[]) =>
   });
 
 /** Runs a write, which fails if it finds no row. */
-export const useRowWrite = (onDone: () => void) =>
-  useMutation({
-    async mutationFn(statement: Statement) {
-      if ((await execute(statement)).command?.endsWith(" 0")) throw new Error(GONE);
+export const useRowWrite = (onClose: () => void) =>
+  useWrite(
+    async (statement: Statement, signal) => {
+      if ((await execute(statement, signal)).command?.endsWith(" 0")) throw new Error(GONE);
     },
-    onSuccess: () => (onDone(), void refresh()),
-  });
+    onClose,
+    { onSuccess: () => (onClose(), void refresh()) },
+  );
 
 export const insertRow = (table: Table, changes: Change[]) =>
   build(({ add }) => {

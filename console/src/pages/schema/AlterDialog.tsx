@@ -1,10 +1,10 @@
 // An `ALTER TABLE` with its dry run. Only a text that was previewed can be applied.
 
-import { useMutation } from "@tanstack/react-query";
 import { useState } from "react";
 import { refresh } from "../../api/cache";
 import { shortName, type Table } from "../../api/catalog";
 import { executeTyped } from "../../api/query";
+import { useWrite } from "../../api/write";
 import { Code } from "../../ui/Code";
 import { Badge, Button } from "../../ui/controls";
 import { Dialog } from "../../ui/Dialog";
@@ -12,10 +12,10 @@ import { Editor } from "../../ui/Editor";
 import { List } from "../../ui/List";
 import { ErrorNote } from "../../ui/states";
 
-async function dryRun(sql: string) {
+async function dryRun(sql: string, signal: AbortSignal) {
   if (!/^\s*alter\s+table\b/i.test(sql)) throw new Error("only ALTER TABLE has a preview");
   const operations: { sql: string; effects: string[] }[] = [];
-  for (const line of (await executeTyped(`EXPLAIN ${sql}`)).rows.map(([line]) => String(line).trim())) {
+  for (const line of (await executeTyped(`EXPLAIN ${sql}`, signal)).rows.map(([line]) => String(line).trim())) {
     if (line.startsWith("->")) operations.push({ sql: line.slice(2).trim(), effects: [] });
     else operations.at(-1)?.effects.push(line);
   }
@@ -27,14 +27,16 @@ const hueOf = (effect: string) =>
 
 export default function AlterDialog({ table, onClose }: { table: Table; onClose(): void }) {
   const [sql, setSql] = useState(`ALTER TABLE ${shortName(table)}\n  ADD COLUMN note TEXT`);
-  const preview = useMutation({ mutationFn: dryRun });
-  const apply = useMutation({ mutationFn: () => executeTyped(sql), onSuccess: () => (onClose(), void refresh()) });
+  const preview = useWrite(dryRun, onClose, {});
+  const apply = useWrite((_: void, signal) => executeTyped(sql, signal), preview.cancel, {
+    onSuccess: () => (onClose(), void refresh()),
+  });
   const operations = preview.variables === sql ? preview.data : undefined;
   const start = () => (apply.reset(), preview.mutate(sql));
   return (
     <Dialog
       title={`Change ${table.label}`}
-      onClose={onClose}
+      onClose={apply.cancel}
       footer={
         <>
           <Button isBusy={preview.isPending} onClick={start}>

@@ -6,7 +6,7 @@ import { useSession } from "../../api/session";
 import { moment } from "../../format";
 import { quoteName, quoteText } from "../../sql/text";
 import { Badge, Card, CopyButton } from "../../ui/controls";
-import { TextField, useForm } from "../../ui/fields";
+import { DurationField, hasUnit, TextField, useForm } from "../../ui/fields";
 import { List } from "../../ui/List";
 import { DialogButton, DropButton, StatementDialog, type Closable } from "../../ui/StatementDialog";
 import { Empty, Loaded, Note } from "../../ui/states";
@@ -144,13 +144,13 @@ function CreateDialog({ onClose }: Closable) {
     <StatementDialog
       title="New fork"
       action="Create"
-      statements={[name && `CREATE FORK ${quoteName(name)}${clauses}`]}
+      statements={[name && (!lifetime || hasUnit(lifetime)) && `CREATE FORK ${quoteName(name)}${clauses}`]}
       outcome={outcome}
       onClose={onClose}
     >
       <div className="pair">
         <TextField label="Name" hint="Letters, digits, _ and -." {...bind("name")} />
-        <TextField
+        <DurationField
           label="Valid for"
           hint={superuser ? "Without it, the fork stays until it is dropped." : "At most a week."}
           {...bind("lifetime")}
@@ -177,10 +177,10 @@ function RenewDialog({ name, onClose }: Closable & { name: string }) {
     <StatementDialog
       title={`Renew ${name}`}
       action="Renew"
-      statements={[lifetime && `ALTER FORK ${quoteName(name)} VALID FOR ${quoteText(lifetime)}`]}
+      statements={[hasUnit(lifetime) && `ALTER FORK ${quoteName(name)} VALID FOR ${quoteText(lifetime)}`]}
       onClose={onClose}
     >
-      <TextField label="Valid for" hint="The time counts from now." {...bind("lifetime")} />
+      <DurationField label="Valid for" hint="The time counts from now." {...bind("lifetime")} />
     </StatementDialog>
   );
 }

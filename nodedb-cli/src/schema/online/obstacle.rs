@@ -10,14 +10,12 @@ use super::shadow::{Shadow, Table};
 use super::{PART, TRIGGER, is_unfinished};
 use crate::backfill::key::Key;
 use crate::dump::item::{Catalog, Item, Kind};
-use crate::dump::{ask, literal};
+use crate::dump::{COLD_TABLES, ask, literal};
 use crate::schema::step::type_of;
 use crate::words::{Words, bare, identifiers, qualifier};
 
 /// The engines whose rows are written by protocols that refuse triggers, or that cannot add a column without a rewrite.
 const ENGINES: [&str; 4] = ["document", "kv", "timeseries", "array"];
-/// The names of the tables whose rows are in a tablespace.
-const COLD: &str = "SELECT oid::regclass FROM pg_class WHERE reltablespace <> 0 AND relkind = 'r'";
 /// The sync subscriptions and their tables. Only a superuser sees them, and no other role can add a column to such a table.
 const SUBSCRIBED: &str = "SELECT name, tables FROM ndb_subscriptions";
 /// For a table: its owner, whether row policies apply to it, and a publication.
@@ -202,7 +200,7 @@ pub async fn in_database(
             "{name} has no primary key, and no unique index on NOT NULL columns"
         )));
     }
-    if let Some(cold) = ask(real, COLD)
+    if let Some(cold) = ask(real, COLD_TABLES)
         .await?
         .iter()
         .find(|own| table.has(own.text(0)))

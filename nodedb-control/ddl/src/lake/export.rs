@@ -14,6 +14,7 @@ use nodedb_transaction::execute::read;
 use nodedb_types::file_set::{Field, FileSet};
 use nodedb_types::{Collection, Result};
 
+use super::iceberg::decimal;
 use crate::change::DdlContext;
 use crate::stop::Stop;
 
@@ -60,6 +61,15 @@ pub(crate) fn fields_of(catalog: &Snapshot, table: &Collection) -> Vec<(usize, F
     let mut all = Vec::from_iter(columns(table).map(field));
     all.sort_by_key(|(_, field)| field.id);
     all
+}
+
+/// Like [`fields_of`], with the types that other engines see.
+pub(crate) fn published_fields_of(catalog: &Snapshot, table: &Collection) -> Vec<Field> {
+    let all = fields_of(catalog, table).into_iter();
+    Vec::from_iter(all.map(|(_, field)| Field {
+        data_type: decimal::published(field.data_type),
+        ..field
+    }))
 }
 
 /// Writes all rows that the schema change sees in `table` to a file set in the unused folder `location`. Row policies and
@@ -116,6 +126,11 @@ async fn copy(
         context.command = Some(ddl.command.again().at(snapshot.clone()));
     }
     let (positions, fields): (Vec<_>, Vec<_>) = fields_of(&catalog, table).into_iter().unzip();
+    // The files of a moment are a copy for Iceberg.
+    let (fields, to_convert) = match moment {
+        Some(_) => (published_fields_of(&catalog, table), Arc::from(fields)),
+        None => (fields, Arc::<[Field]>::default()),
+    };
     let query = rows_of(&catalog, table, &positions).tree()?;
     if let Some(listed) = catalog
         .collection(&table.name)
@@ -136,9 +151,10 @@ async fn copy(
         .create(location, fields, is_encrypted)?;
     let (mut batches, mut done) = (read::start(context, plan).await?, 0);
     while let Some(batch) = batches.next().await {
-        let batch = batch?;
+        let (batch, to_convert) = (batch?, to_convert.clone());
         done += batch.num_rows() as u64;
         writer = offload(worker, deadline, move || {
+            let batch = decimal::converted(batch, &to_convert)?;
             writer.write(&batch).map(|()| writer)
         })
         .await?;

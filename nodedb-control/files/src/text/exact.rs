@@ -12,11 +12,40 @@ const SHOWN_MAX: usize = 60;
 
 /// Parses a text as a value of type `to`. Fails with 22000 if the type would round or truncate the value.
 pub fn parse(written: &str, to: &DataType) -> Result<Value> {
+    check_order_of_date(written, to)?;
     let value = text::parse(written, to)?;
     match loss(written, &value, to) {
         None => Ok(value),
         Some(lost) => Err(changed(&to.name(), lost, written)),
     }
+}
+
+/// Fails with 22000 for a date of three numbers that does not begin with its year. `25/07/2001` fails too, so that a file is
+/// refused at its first date, and not after some rows were read with day and month swapped.
+fn check_order_of_date(written: &str, to: &DataType) -> Result<()> {
+    use DataType::{Date, Timestamp, TimestampTz};
+    let element = to.element_or_self();
+    let single = bound_of(&element).unwrap_or(element).unrounded();
+    if !matches!(single, Date | Timestamp | TimestampTz) {
+        return Ok(());
+    }
+    let is_ambiguous = |value: &str| {
+        let words = value.split([' ', '\t', 'T']);
+        let mut numbers = words
+            .filter(|word| !word.contains(':') && !word.starts_with('-'))
+            .flat_map(|word| word.split(['/', '.', '-', ',']))
+            .filter(|part| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit()));
+        numbers.next().is_some_and(|first| first.len() <= 2) && numbers.nth(1).is_some()
+    };
+    let is_list = single != to.unrounded();
+    let mut values = written.split(|c| is_list && "{}[](),\"".contains(c));
+    let Some(date) = values.find(|value| is_ambiguous(value)) else {
+        return Ok(());
+    };
+    let message = format!("the order of day and month in \"{date:.SHOWN_MAX$}\" is not known");
+    Err(Failure::new(SqlState::DataException, message).with_hint(
+        "Give the format of the dates, as in --date-format DD/MM/YYYY or MM/DD/YYYY. An upload takes it as date_format.",
+    ))
 }
 
 /// Creates the 22000 error for an imported value that its column's type would round or truncate. `written` is the value's

@@ -121,7 +121,38 @@ fn pg_trigger(snapshot: &Snapshot) -> Vec<Values> {
             trigger.new_table.as_deref().into(),
         ]
     };
-    all(&snapshot.catalog).into_iter().map(row).collect()
+    let tables = snapshot.catalog.collections().into_iter();
+    let unchecked = tables.filter(|table| table.properties.ignores_foreign_keys);
+    let declared = all(&snapshot.catalog).into_iter().map(row);
+    declared
+        .chain(unchecked.map(|table| disabled_keys(&table)))
+        .collect()
+}
+
+/// The row of `pg_trigger` that shows `DISABLE TRIGGER ALL`. In PostgreSQL, foreign keys are internal triggers.
+fn disabled_keys(table: &Collection) -> Values {
+    const AFTER_EACH_WRITTEN_ROW: i16 = 1 + 4 + 8 + 16;
+    vec![
+        oid(table_oid(table)),
+        oid(table_oid(table)),
+        oid(0),
+        text("RI_ConstraintTrigger"),
+        oid(0),
+        Value::Int2(AFTER_EACH_WRITTEN_ROW),
+        text("D"),
+        Value::Bool(true),
+        oid(0),
+        oid(0),
+        oid(0),
+        Value::Bool(false),
+        Value::Bool(false),
+        Value::Int2(0),
+        text(""),
+        Value::Bytea(Vec::new()),
+        NULL,
+        NULL,
+        NULL,
+    ]
 }
 
 fn triggers(snapshot: &Snapshot) -> Vec<Values> {

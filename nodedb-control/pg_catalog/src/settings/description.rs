@@ -41,7 +41,7 @@ static UNITS: [Unit; 7] = [
         min_parallel_index_scan_size min_parallel_table_scan_size segment_size temp_buffers" },
     Unit { name: "ms", size: 1e3, family: TIME, settings: "client_connection_check_interval deadlock_timeout \
         idle_in_transaction_session_timeout idle_session_timeout lock_timeout log_min_duration_sample \
-        log_min_duration_statement statement_timeout tcp_user_timeout vacuum_cost_delay wal_sender_timeout" },
+        log_min_duration_statement statement_timeout tcp_user_timeout transaction_timeout vacuum_cost_delay wal_sender_timeout" },
     Unit { name: "s", size: 1e6, family: TIME, settings: "tcp_keepalives_idle tcp_keepalives_interval" },
     // Only settings of the server have these.
     Unit { name: "MB", size: 1_048_576.0, family: MEMORY, settings: "" },
@@ -79,7 +79,7 @@ const ENUMS: &[(&str, &str)] = &[
     ("small_executor", "auto,on,off"),
     ("stats_fetch_consistency", "none"),
     ("synchronous_commit", "local,remote_write,remote_apply,on,off"),
-    ("track_functions", "none,pl,all"),
+    ("track_functions", "none"),
     ("transaction_isolation", ISOLATION_LEVELS),
     ("wal_compression", "on,off"),
     ("wal_level", "minimal,replica,logical"),

@@ -1,6 +1,6 @@
 //! Settings of PostgreSQL that tools read, and that have only one value here.
 
-use super::{Check, Checked, Definition, Refusal, boolean, on, only, setting};
+use super::{Check, Checked, Definition, Refusal, boolean, find, on, only, setting};
 
 /// A fact about the server. It cannot be set.
 const fn fact(name: &'static str, value: &'static str, description: &'static str) -> Definition {
@@ -35,6 +35,9 @@ pub(super) static TABLE: &[Definition] = &[
     fact("data_checksums", "on", "All files have checksums."),
     fact("debug_assertions", "off", "PostgreSQL's assertions do not exist."),
     single("debug_discard_caches", "0", |v| exactly(v, "0")),
+    single("debug_print_parse", "off", off),
+    single("debug_print_plan", "off", off),
+    single("debug_print_rewritten", "off", off),
     single("default_with_oids", "off", off),
     single("dynamic_library_path", "$libdir", |v| exactly(v, "$libdir")),
     single("exit_on_error", "off", off),
@@ -46,7 +49,17 @@ pub(super) static TABLE: &[Definition] = &[
     single("lo_compat_privileges", "off", off),
     single("local_preload_libraries", "", empty),
     fact("log_destination", "stderr", "Where the server's log goes."),
+    single("log_executor_stats", "off", off),
+    single("log_lock_waits", "off", off),
+    single("log_min_duration_sample", "-1", |v| exactly(v, "-1")),
+    single("log_parameter_max_length_on_error", "0", |v| exactly(v, "0")),
+    single("log_parser_stats", "off", off),
+    single("log_planner_stats", "off", off),
+    single("log_replication_commands", "off", off),
+    single("log_statement_stats", "off", off),
+    single("log_temp_files", "-1", |v| exactly(v, "-1")),
     fact("log_timezone", "UTC", "Time zone of the server's log."),
+    single("log_transaction_sample_rate", "0", |v| exactly(v, "0")),
     fact("logging_collector", "off", "The server does not write log files itself."),
     fact("max_locks_per_transaction", "64", SIZE),
     fact("max_logical_replication_workers", "0", REPLICATION),
@@ -64,8 +77,15 @@ pub(super) static TABLE: &[Definition] = &[
     fact("synchronous_standby_names", "", "No commit waits for a subscriber."),
     single("temp_file_limit", "-1", |v| exactly(v, "-1")),
     single("timezone_abbreviations", "Default", |v| exactly(v, "Default")),
+    single("trace_notify", "off", off),
+    single("trace_sort", "off", off),
+    single("track_activities", "on", on),
     fact("track_activity_query_size", "4kB", "Length to which the statement of an idle session is cut."),
     fact("track_commit_timestamp", "off", "Commit times are not kept by transaction id."),
+    single("track_counts", "on", on),
+    single("track_functions", "none", |v| only(v, &["none"], &["pl", "all"])),
+    single("track_io_timing", "off", off),
+    single("track_wal_io_timing", "off", off),
     single("transform_null_equals", "off", off),
     fact("wal_block_size", "8192", SIZE),
     single("wal_consistency_checking", "", empty),
@@ -73,6 +93,12 @@ pub(super) static TABLE: &[Definition] = &[
     fact("wal_segment_size", "16MB", SIZE),
     single("zero_damaged_pages", "off", off),
 ];
+
+/// Whether `SET` would refuse this value with 0A000.
+pub fn is_unsupported(name: &str, value: &str) -> bool {
+    let check = find(name).and_then(|own| own.check);
+    check.is_some_and(|check| matches!(check(value), Err(Refusal::Unsupported)))
+}
 
 fn empty(value: &str) -> Checked {
     exactly(value, "")

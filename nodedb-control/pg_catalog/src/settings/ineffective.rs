@@ -1,4 +1,4 @@
-//! Settings of PostgreSQL's planner, storage and log. They cannot change an answer, so they are kept and have no effect.
+//! Settings of PostgreSQL's planner and storage. They change no answer and promise no record, so they are kept and have no effect.
 //! Commits are durable whatever `synchronous_commit` says.
 
 use super::{Check, Checked, Definition, Refusal, any, on_or_off, only, setting};
@@ -20,9 +20,6 @@ pub(super) static TABLE: &[Definition] = &[
     kept("cpu_tuple_cost", "0.01", number),
     kept("cursor_tuple_fraction", "0.1", number),
     kept("debug_pretty_print", "on", on_or_off),
-    kept("debug_print_parse", "off", on_or_off),
-    kept("debug_print_plan", "off", on_or_off),
-    kept("debug_print_rewritten", "off", on_or_off),
     kept("default_statistics_target", "100", number),
     kept("default_toast_compression", "pglz", |v| only(v, &["pglz", "lz4"], &[])),
     kept("default_transaction_deferrable", "off", on_or_off),
@@ -72,25 +69,7 @@ pub(super) static TABLE: &[Definition] = &[
     kept("lc_monetary", "C", c_locale),
     kept("lc_numeric", "C", c_locale),
     kept("lc_time", "C", c_locale),
-    kept("log_connections", "off", on_or_off),
-    kept("log_disconnections", "off", on_or_off),
-    kept("log_duration", "off", on_or_off),
-    kept("log_error_verbosity", "default", |v| only(v, &["terse", "default", "verbose"], &[])),
-    kept("log_executor_stats", "off", on_or_off),
-    kept("log_lock_waits", "off", on_or_off),
-    kept("log_min_duration_sample", "-1", quantity),
-    kept("log_min_error_statement", "error", log_level),
-    kept("log_min_messages", "warning", log_level),
-    kept("log_parameter_max_length", "-1", quantity),
-    kept("log_parameter_max_length_on_error", "0", quantity),
-    kept("log_parser_stats", "off", on_or_off),
-    kept("log_planner_stats", "off", on_or_off),
-    kept("log_replication_commands", "off", on_or_off),
-    kept("log_statement", "none", |v| only(v, &["none", "ddl", "mod", "all"], &[])),
     kept("log_statement_sample_rate", "1", number),
-    kept("log_statement_stats", "off", on_or_off),
-    kept("log_temp_files", "-1", quantity),
-    kept("log_transaction_sample_rate", "0", number),
     kept("logical_decoding_work_mem", "64MB", quantity),
     kept("maintenance_io_concurrency", "10", number),
     kept("maintenance_work_mem", "64MB", quantity),
@@ -114,13 +93,6 @@ pub(super) static TABLE: &[Definition] = &[
     kept("tcp_user_timeout", "0", quantity),
     kept("temp_buffers", "8MB", quantity),
     kept("temp_tablespaces", "", |v| only(v, &[""], &[])),
-    kept("trace_notify", "off", on_or_off),
-    kept("trace_sort", "off", on_or_off),
-    kept("track_activities", "on", on_or_off),
-    kept("track_counts", "on", on_or_off),
-    kept("track_functions", "none", |v| only(v, &["none", "pl", "all"], &[])),
-    kept("track_io_timing", "off", on_or_off),
-    kept("track_wal_io_timing", "off", on_or_off),
     kept("transaction_deferrable", "off", on_or_off),
     kept("update_process_title", "on", on_or_off),
     kept("vacuum_cost_delay", "0", quantity),
@@ -143,10 +115,6 @@ pub(super) static TABLE: &[Definition] = &[
     kept("xmlbinary", "base64", |v| only(v, &["base64", "hex"], &[])),
 ];
 
-fn log_level(value: &str) -> Checked {
-    super::message_level(value).or_else(|_| only(value, &["fatal", "panic"], &[]))
-}
-
 fn number(value: &str) -> Checked {
     value
         .trim()
@@ -156,7 +124,7 @@ fn number(value: &str) -> Checked {
 }
 
 /// A number with a unit of memory or of time, or without one.
-fn quantity(value: &str) -> Checked {
+pub(super) fn quantity(value: &str) -> Checked {
     let units = [
         "kB", "MB", "GB", "TB", "B", "us", "ms", "min", "s", "h", "d",
     ];

@@ -4,7 +4,7 @@
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::server::SLOW_STATEMENTS;
-use super::{Checked, REPLICATION_ROLE, Refusal, Settings, schemas};
+use super::{Checked, REPLICATION_ROLE, Refusal, Settings, log, schemas};
 
 pub(super) const BACKFILL_MODE: &str = "backfill_mode";
 pub(super) const DEFAULTS_AS_OWNER: &str = "defaults_as_owner";
@@ -12,7 +12,18 @@ pub(super) const RESTRICTED_KINDS: &str = "restrict_nonsystem_relation_kind";
 pub(super) const TRUSTED_OWNERS: &str = "trusted_owners";
 
 /// The settings that only a superuser may set.
-pub(super) const OF_SUPERUSERS: [&str; 2] = [REPLICATION_ROLE, SLOW_STATEMENTS];
+pub(super) const OF_SUPERUSERS: [&str; 10] = [
+    REPLICATION_ROLE,
+    SLOW_STATEMENTS,
+    log::CONNECTIONS,
+    log::DISCONNECTIONS,
+    log::DURATION,
+    log::ERROR_STATEMENTS,
+    log::MESSAGES,
+    log::PARAMETER_BYTES,
+    log::STATEMENTS,
+    log::VERBOSITY,
+];
 
 /// Fails with 42501 if only a superuser may set the setting `name`, and the role that sets it is none.
 pub fn check_may_set(name: &str, is_superuser: impl FnOnce() -> bool) -> Result<()> {

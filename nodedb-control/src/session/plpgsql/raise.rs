@@ -109,6 +109,7 @@ impl Machine<'_> {
         let Some(level) = raise.level else {
             return Err(report);
         };
+        self.session.activity().raised(level, &report);
         if self.session.wants_notice(level) {
             let report = self
                 .positions()

@@ -2,6 +2,8 @@
 //!
 //! The session's worker writes it, and any thread may read it. [`Running`] lasts until a statement's last row.
 
+mod log;
+
 use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,11 +13,13 @@ use nodedb_bridge::budget::meter::Allowance;
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::latency::Latencies;
+use nodedb_query::settings::log::{SessionLog, Statements};
 use nodedb_query::settings::server::ServerSettings;
 use nodedb_types::DatabaseId;
 use nodedb_types::database::Database;
+use nodedb_types::notice::Level;
 use nodedb_types::role::Role;
-use nodedb_types::{CollectionId, Failure, RoleId, SessionId, SqlState, TxnId, Value, text};
+use nodedb_types::{CollectionId, Failure, RoleId, SessionId, TxnId, Value};
 
 use nodedb_sql::parse::without_secrets;
 
@@ -24,6 +28,8 @@ use super::listed::Listed;
 use super::monitor::Monitor;
 use super::principal::PrincipalId;
 use super::statistics::DatabaseCounters;
+pub use log::ASKED;
+use log::Log;
 
 /// Where a session reports its statements: the node's statistics, and the log as the server's settings configure it.
 #[derive(Default)]
@@ -46,8 +52,6 @@ impl Recipients {
 
 /// Most bytes of a statement or of its parameters in a line of the log.
 const SHOWN_BYTES_MAX: usize = 4 << 10;
-/// Most bytes of a failed statement that are searched for passwords.
-const SEARCHED_BYTES_MAX: usize = 16 * SHOWN_BYTES_MAX;
 
 /// A session that has been idle for so many microseconds no longer counts as loading a dump.
 const LOADING_IDLE_US_MAX: i64 = 60_000_000;
@@ -160,8 +164,7 @@ pub struct Present {
     transaction_us: Option<i64>,
     /// Whether the transaction block has failed.
     has_failed: bool,
-    /// The session's own `log_min_duration_statement`, which overrides that of the server.
-    slow_ns: Option<u64>,
+    log: SessionLog,
     unflushed: Unflushed,
     /// The moment up to which the session's time has been counted.
     counted_us: i64,
@@ -260,9 +263,9 @@ impl Activity {
         }
     }
 
-    /// Sets the duration from which on this session's statements are logged. With `None` the server's setting applies.
-    pub fn set_slow_ns(&self, slow_ns: Option<u64>) {
-        self.lock().slow_ns = slow_ns;
+    /// Sets what the session writes to the server's log.
+    pub fn set_log(&self, log: SessionLog) {
+        self.lock().log = log;
     }
 
     /// Records whether the session's schema changes are those of a dump.
@@ -303,8 +306,13 @@ impl Activity {
         present.parameters = logging.parameters.then(|| parameters.clone());
         (present.is_active, present.is_subscribed) = (true, false);
         (present.statement_us, present.changed_us) = (now, now);
+        let log = self.log_with(present.log);
         drop(present);
+        if log.wanted.statements == Statements::All {
+            log.statement(statement, logging.parameters.then_some(&**parameters));
+        }
         Running {
+            logged: log.wanted.statements,
             activity: self.clone(),
             begun_us: now,
             rows: 0,
@@ -344,80 +352,43 @@ impl Activity {
             .add(own.idle_in_transaction_us);
     }
 
-    /// Logs the error of a routine in a row policy, which the client does not get.
-    pub fn policy_failed(&self, failure: &Failure) {
-        self.author.logs(|| {
-            tracing::info!(
-                session = self.session.0,
-                user = &*self.user,
-                code = failure.sqlstate(),
-                error = cut(failure.message()),
-                "a row policy has failed, so its row is hidden"
-            );
-        });
-    }
-
     /// Counts and logs a failed statement. The level is error if the server caused the failure, and info otherwise.
     pub fn failed(&self, statement: &str, failure: &Failure) {
         self.recipients.monitor.errors.count(failure.code());
-        self.author.logs(|| self.log_failure(statement, failure));
+        self.log().failure(statement, failure);
     }
 
-    fn log_failure(&self, statement: &str, failure: &Failure) {
-        let (session, user) = (self.session.0, &*self.user);
-        // A long text is not searched to its end, so its message counts as secret too.
-        let shown = match statement.floor_char_boundary(SEARCHED_BYTES_MAX) {
-            end if end < statement.len() => {
-                Cow::Owned(without_secrets(&statement[..end]).into_owned())
-            }
-            _ => without_secrets(statement),
-        };
-        let (code, detail) = (failure.sqlstate(), failure.detail().map(cut));
-        let message = match (&shown, failure.code()) {
-            // It quotes what stands there.
-            (Cow::Owned(_), SqlState::SyntaxError) => "syntax error",
-            _ => cut(failure.message()),
-        };
-        if is_of_server(failure.code()) {
-            tracing::error!(
-                session,
-                user,
-                code,
-                detail,
-                statement = cut(&shown),
-                "{message}"
-            );
-        } else {
-            tracing::info!(
-                session,
-                user,
-                code,
-                detail,
-                statement = cut(&shown),
-                "{message}"
-            );
+    /// Logs the error of a routine in a row policy, which the client does not get.
+    pub fn policy_failed(&self, failure: &Failure) {
+        self.log().policy_failure(failure);
+    }
+
+    /// Logs the message of a `RAISE`, if the session's settings ask for its level.
+    pub fn raised(&self, level: Level, report: &Failure) {
+        self.log().notice(level, report);
+    }
+
+    /// Takes the lock of the session's state, so the caller must not hold it.
+    fn log(&self) -> Log<'_> {
+        self.log_with(self.lock().log)
+    }
+
+    fn log_with(&self, wanted: SessionLog) -> Log<'_> {
+        Log {
+            session: self.session.0,
+            user: &self.user,
+            database: &self.database_name,
+            author: self.author,
+            wanted,
         }
     }
 
     /// Logs that a client has connected. Dropping the returned guard logs the disconnect.
     pub fn connected(self: &Arc<Self>) -> Connected {
-        self.log_connection("connection opened");
+        let (log, application) = (self.log(), self.present().application);
+        let is_asked = log.wanted.has_connections;
+        log.connection("connection opened", is_asked, self.origin, &application);
         Connected(self.clone())
-    }
-
-    fn log_connection(&self, message: &str) {
-        let client = self.origin.client.map(|address| address.to_string());
-        self.author.logs(|| {
-            tracing::debug!(
-                session = self.session.0,
-                user = &*self.user,
-                application = &*self.present().application,
-                protocol = self.origin.protocol.name(),
-                client,
-                tls = self.origin.encryption.map(|encryption| encryption.version),
-                "{message}"
-            );
-        });
     }
 
     fn ended(&self, running: &Running) {
@@ -436,21 +407,13 @@ impl Activity {
         if !present.is_subscribed && !running.is_subscribed {
             present.unflushed.statements.record(took_us);
         }
-        let slow_ns = present
-            .slow_ns
-            .or(self.recipients.settings.logging().slow_ns);
+        let log = self.log_with(present.log);
+        drop(present);
+        let slow_ns = (log.wanted.slow_ns).or(self.recipients.settings.logging().slow_ns);
         if slow_ns.is_some_and(|ns| took_us >= ns / 1000) {
-            drop(present);
-            self.author.logs(|| {
-                tracing::warn!(
-                    session = self.session.0,
-                    user = &*self.user,
-                    duration_ms = took_us as f64 / 1e3,
-                    statement = cut(&statement),
-                    parameters = parameters.as_deref().map(shown),
-                    "slow statement"
-                );
-            });
+            log.slow_statement(&statement, parameters.as_deref(), took_us);
+        } else if log.wanted.has_durations {
+            log.duration(took_us);
         }
     }
 }
@@ -460,38 +423,9 @@ pub fn now_us(clock: &Clock) -> i64 {
     clock.time().unix_us()
 }
 
-/// Failures that an operator should look at.
-fn is_of_server(code: SqlState) -> bool {
-    // Insufficient resources, system errors, internal errors.
-    ["53", "58", "XX"].contains(&&code.code()[..2]) && code != SqlState::BudgetExceeded
-}
-
 /// Truncates text, such as a statement's SQL, to at most `SHOWN_BYTES_MAX` bytes for display or logging.
 pub fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
-}
-
-/// `$1 = '…', $2 = NULL`, as PostgreSQL shows them.
-fn shown(parameters: &[Value]) -> String {
-    let mut out = String::new();
-    for (at, value) in parameters.iter().enumerate() {
-        if out.len() > SHOWN_BYTES_MAX {
-            out.push_str(", …");
-            break;
-        }
-        let separator = if at == 0 { "" } else { ", " };
-        let mut plain = String::new();
-        text::format(value, &mut plain);
-        out += &match value {
-            Value::Null => format!("{separator}${} = NULL", at + 1),
-            _ => format!(
-                "{separator}${} = '{}'",
-                at + 1,
-                cut(&plain).replace('\'', "''")
-            ),
-        };
-    }
-    out
 }
 
 /// A guard that marks a session as waiting for row locks until it is dropped. See [`Activity::wait_for_rows`].
@@ -508,13 +442,17 @@ pub struct Connected(Arc<Activity>);
 
 impl Drop for Connected {
     fn drop(&mut self) {
-        self.0.log_connection("connection closed");
+        let (log, application) = (self.0.log(), self.0.present().application);
+        let is_asked = log.wanted.has_disconnections;
+        log.connection("connection closed", is_asked, self.0.origin, &application);
     }
 }
 
 /// A guard for a running statement. Dropping it records the end of the statement.
 pub struct Running {
     activity: Arc<Activity>,
+    /// The value of `log_statement` when the statement began.
+    logged: Statements,
     begun_us: i64,
     /// The number of rows that the statement has returned so far.
     pub rows: u64,
@@ -522,6 +460,16 @@ pub struct Running {
 }
 
 impl Running {
+    /// Logs the statement if `log_statement` selects only some statements, and it is one of them. `class` returns the lowest
+    /// value of that setting which includes it.
+    pub fn log_as(&self, class: impl FnOnce() -> Statements) {
+        if matches!(self.logged, Statements::Ddl | Statements::Mod) && class() <= self.logged {
+            let present = self.activity.present();
+            let log = self.activity.log_with(present.log);
+            log.statement(&present.statement, present.parameters.as_deref());
+        }
+    }
+
     /// Like [`Activity::note_subscribed`], for a statement during which the session runs others.
     pub fn note_subscribed(&mut self) {
         self.is_subscribed = true;
@@ -547,18 +495,5 @@ impl Drop for Running {
 impl Drop for Activity {
     fn drop(&mut self) {
         self.flush();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parameters_are_shown_in_quotes() {
-        let values = [Value::Null, Value::Int4(-1), Value::Text("it's".into())];
-        assert_eq!(shown(&values), "$1 = NULL, $2 = '-1', $3 = 'it''s'");
-        let long = vec![Value::Text("é".repeat(SHOWN_BYTES_MAX)); 5];
-        assert!(shown(&long).len() < 2 * SHOWN_BYTES_MAX);
     }
 }

@@ -17,6 +17,7 @@ use nodedb_types::file_set::{Field, FileSet, Tablespace};
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Result, SqlState};
 
+use super::decimal::published;
 use super::state::{self, Copied};
 use crate::change::DdlContext;
 use crate::lake::export::{self, Moment};
@@ -24,7 +25,8 @@ use crate::lake::ledger::{self, Purpose};
 use crate::stop::Stop;
 
 /// The file sets of leaves, by their ids.
-pub(super) type Sets = BTreeMap<CollectionId, FileSet>;
+/// A leaf whose own rows or files prevent a copy has the failure instead.
+pub(super) type Sets = BTreeMap<CollectionId, Result<FileSet>>;
 
 /// What one attempt of a refresh needs in order to copy leaves.
 pub(super) struct Copier<'r> {
@@ -75,7 +77,7 @@ impl<'r> Copier<'r> {
             // The rows of a cold leaf never change.
             let newest = newest.get(&leaf.id).copied().unwrap_or_default();
             match self.existing(leaf, newest).await? {
-                Some(set) => drop(sets.insert(leaf.id, set)),
+                Some(set) => drop(sets.insert(leaf.id, Ok(set))),
                 None => changed.push((newest, *leaf)),
             }
         }
@@ -83,7 +85,10 @@ impl<'r> Copier<'r> {
         changed.sort_by_key(|(newest, _)| Reverse(*newest));
         for (done, (_, leaf)) in changed.iter().enumerate() {
             job.report(0, done as u64, changed.len() as u64);
-            sets.insert(leaf.id, self.copy(leaf, stop).await?);
+            match self.copy(leaf, stop).await {
+                Err(failure) if !is_of_table(&failure) => return Err(failure),
+                copied => drop(sets.insert(leaf.id, copied)),
+            }
         }
         job.report(0, changed.len() as u64, changed.len() as u64);
         Ok(sets)
@@ -99,6 +104,7 @@ impl<'r> Copier<'r> {
         if let Some(cold) = &leaf.properties.cold
             && cold.set.key.is_none()
             && has_columns(catalog, leaf, &cold.set, &cold.positions)?
+            && export::columns(leaf).all(|at| is_stored_as_published(leaf, at))
         {
             self.hold(&cold.set).await?;
             return Ok(Some(cold.set.clone()));
@@ -125,7 +131,7 @@ impl<'r> Copier<'r> {
 
     /// A hash of the type of the leaf's column at position `at`.
     fn type_at(&self, leaf: &Collection, at: usize) -> u64 {
-        let (of, mut hasher) = (leaf.columns[at].data_type, DefaultHasher::new());
+        let (of, mut hasher) = (published(leaf.columns[at].data_type), DefaultHasher::new());
         let user_type = of.user_oid();
         (of.spelling(), user_type.map(|_| self.user_types)).hash(&mut hasher);
         hasher.finish()
@@ -188,7 +194,18 @@ pub(super) fn disturbed() -> Failure {
     Failure::new(SqlState::SerializationFailure, message)
 }
 
-/// Adds the leaf to the failure of its copy. One table fails the whole refresh, so its user must learn which.
+fn is_stored_as_published(leaf: &Collection, at: usize) -> bool {
+    let of = leaf.columns[at].data_type;
+    published(of) == of
+}
+
+/// Whether the contents of one table have caused a failure, so that the others can be copied.
+fn is_of_table(failure: &Failure) -> bool {
+    let codes = [SqlState::DataCorrupted, SqlState::ProgramLimitExceeded];
+    failure.is_data_exception() || codes.contains(&failure.code())
+}
+
+/// Adds the leaf to the failure of its copy.
 fn naming(leaf: &Collection, failure: Failure) -> Failure {
     let failure = failure.with_context(format!("copying table {} for Iceberg", shown(&leaf.name)));
     if !failure.is_data_exception() {

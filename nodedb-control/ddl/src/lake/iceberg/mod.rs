@@ -3,6 +3,7 @@
 //! [`option`] has the table option and the rights, [`refresh`] runs `REFRESH ICEBERG`, and [`state`] stores the result.
 
 mod copies;
+pub(super) mod decimal;
 pub mod option;
 pub mod refresh;
 pub mod state;

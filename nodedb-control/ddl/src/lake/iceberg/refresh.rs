@@ -5,19 +5,22 @@
 //! 3. It finds or writes a file set for each leaf ([`super::copies`]). If a leaf is dropped, moved or altered before it has
 //!    been read, it goes back to step 2. The copies that it has finished stay.
 //! 4. It writes each table's metadata. Its commit publishes them together.
+//!
+//! A table that cannot be copied keeps its earlier snapshot, and holds up no other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nodedb_expr::catalog::file_sets::IcebergSnapshot;
 use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::consumer::shown;
 use nodedb_transaction::catalog::stream_history::ANY_STREAM;
 use nodedb_transaction::catalog::system::ICEBERG;
 use nodedb_transaction::execute::compute::offload;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::job::Job;
 use nodedb_transaction::random::random;
-use nodedb_types::file_set::{Field, Tablespace};
+use nodedb_types::file_set::{Field, FileSet, Tablespace};
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
@@ -36,8 +39,9 @@ const PAUSE_NS: u64 = 2_000_000;
 /// How often a refresh begins again because its snapshot has become too old. Each such attempt may upload much in vain.
 const TOO_OLD_RETRIES_MAX: u32 = 2;
 
-/// Runs `REFRESH ICEBERG` in a transaction of its own, and returns the number of the refresh.
-pub async fn run(ddl: &DdlContext, stop: &mut Stop) -> Result<u64> {
+/// Runs `REFRESH ICEBERG` in a transaction of its own. The inner result is the number of the refresh, or the failure of a
+/// table that it has left out. In both cases the caller commits.
+pub async fn run(ddl: &DdlContext, stop: &mut Stop) -> Result<Result<u64>> {
     // Before the lock, so that a role without the rights cannot block others.
     let catalog = ddl.catalog();
     let name = option::writable(&catalog, &ddl.who())?.name.clone();
@@ -49,7 +53,7 @@ pub async fn run(ddl: &DdlContext, stop: &mut Stop) -> Result<u64> {
     let owner = (ddl.context.info.role, ddl.database());
     let job = (node.jobs).start("refresh iceberg", name, node.clock.now(), owner, 1);
     let number = Box::pin(refresh(ddl, &tablespace, &job, stop)).await;
-    job.finish(number.as_ref().map(|_| ()));
+    job.finish(number.as_ref().and_then(Result::as_ref).map(|_| ()));
     number
 }
 
@@ -57,18 +61,22 @@ pub async fn run(ddl: &DdlContext, stop: &mut Stop) -> Result<u64> {
 /// each of them now, even if another role has set the option (H7).
 fn check_tables(ddl: &DdlContext, catalog: &Snapshot) -> Result<()> {
     let who = ddl.who();
-    for table in option::published(catalog) {
-        option::may_publish(catalog, table, &who)?;
-        if table.materialized.iter().any(|view| !view.is_populated) {
-            let name = &table.name;
-            let message = format!("materialized view \"{name}\" has not been populated");
-            return Err(
-                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-                    .with_hint("Use the REFRESH MATERIALIZED VIEW command, or RESET (iceberg)."),
-            );
-        }
+    option::published(catalog).try_for_each(|table| option::may_publish(catalog, table, &who))
+}
+
+/// Fails with 55000 for a materialized view without data.
+fn check_populated(table: &Collection) -> Result<()> {
+    if table.materialized.iter().all(|view| view.is_populated) {
+        return Ok(());
     }
-    Ok(())
+    let message = format!(
+        "materialized view \"{}\" has not been populated",
+        table.name
+    );
+    Err(
+        Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+            .with_hint("Use the REFRESH MATERIALIZED VIEW command, or RESET (iceberg)."),
+    )
 }
 
 async fn refresh(
@@ -76,7 +84,7 @@ async fn refresh(
     tablespace: &Tablespace,
     job: &Job,
     stop: &mut Stop,
-) -> Result<u64> {
+) -> Result<Result<u64>> {
     let (worker, mut attempts, mut too_old) = (ddl.worker(), 0, 0);
     let gathered = loop {
         let failure = match Box::pin(gather(ddl, tablespace, job, stop)).await {
@@ -95,13 +103,25 @@ async fn refresh(
     };
     let (number, counted) = state::next_number(worker).await?;
     let mut current = state::current(worker).await?;
+    let (mut first_failure, mut left_out) = (None, Vec::new());
     for table in option::published(&gathered.catalog) {
+        if let Err(failure) = gathered.sets_of(table) {
+            first_failure.get_or_insert(failure);
+            left_out.push(shown(&table.name));
+            continue;
+        }
         let previous = current.remove(&table.first_id());
         let published = gathered.publish(ddl, tablespace, table, number, previous);
         stop.unless(Box::pin(published)).await??;
     }
     ddl.write(ICEBERG, vec![counted]).await?;
-    Ok(number)
+    let Some(failure) = first_failure else {
+        return Ok(Ok(number));
+    };
+    let (tag, left_out) = (state::tag(number), left_out.join(", "));
+    let outcome = format!("Not refreshed: {left_out}. All other tables were published as {tag}.");
+    let detail = Vec::from_iter(failure.detail().into_iter().chain([&*outcome])).join(" ");
+    Ok(Err(failure.with_detail(detail)))
 }
 
 /// The published tables and the partitions below them.
@@ -150,7 +170,8 @@ async fn gather(
     let (catalog, time_us) = (&moment.catalog, ddl.worker().node.clock.time().unix_us());
     check_tables(ddl, catalog)?;
     // A partition can be published both by itself and through its parent.
-    let leaves = definitions(catalog).filter(|own| !own.is_partitioned());
+    let leaves =
+        definitions(catalog).filter(|own| !own.is_partitioned() && check_populated(own).is_ok());
     let leaves = BTreeMap::from_iter(leaves.map(|leaf| (leaf.id, leaf)));
     let leaves = Vec::from_iter(leaves.into_values());
     let copier = Copier::new(ddl, &moment, tablespace).await?;
@@ -162,6 +183,13 @@ async fn gather(
 }
 
 impl Gathered {
+    /// Returns the file sets of a table's leaves, or the reason why one of them has none.
+    fn sets_of(&self, table: &Arc<Collection>) -> Result<Vec<FileSet>> {
+        check_populated(table)?;
+        let leaves = self.catalog.leaves(table);
+        leaves.map(|leaf| self.sets[&leaf.id].clone()).collect()
+    }
+
     /// Writes the metadata of one table's new snapshot, and its rows in the transaction.
     async fn publish(
         &self,
@@ -172,8 +200,7 @@ impl Gathered {
         previous: Option<Current>,
     ) -> Result<()> {
         let (worker, id) = (ddl.worker(), table.first_id());
-        let fields = export::fields_of(&self.catalog, table).into_iter();
-        let fields = Vec::from_iter(fields.map(|(_, field)| field));
+        let fields = export::published_fields_of(&self.catalog, table);
         let types = Vec::from_iter(fields.iter().map(stored_type));
         let origin = (
             worker.node.ledger.setup()?.writer,
@@ -189,8 +216,7 @@ impl Gathered {
         let oldest = earlier.first().map_or(number, |old| old.number);
         // Readers refuse snapshots whose times descend.
         let time_us = own.map_or(self.time_us, |old| old.time_us.max(self.time_us));
-        let leaves = self.catalog.leaves(table);
-        let sets = Vec::from_iter(leaves.map(|leaf| self.sets[&leaf.id].clone()));
+        let sets = self.sets_of(table)?;
         let folder = ledger::begin(ddl, tablespace, Purpose::Metadata, table).await?;
         let locations = BTreeSet::from_iter(sets.iter().map(|set| set.location.clone()));
         let (mut writes, replaced) = state::replace_sets(worker, id, number, &locations).await?;

@@ -158,7 +158,16 @@ impl Analyzer<'_> {
 
     fn distinct(&mut self, left: &Expr, right: &Expr, is_negated: bool) -> Option<Node> {
         if is_null(right) || is_null(left) {
-            return self.null_test(if is_null(right) { left } else { right }, is_negated);
+            let operand = self.expr(if is_null(right) { left } else { right })?;
+            let of = operand.of.underlying();
+            // `IS NULL` would test the fields of a row, and not the row itself.
+            let words = match (of.is_row() || of.name() == "record", is_negated) {
+                (true, true) => " IS NOT DISTINCT FROM NULL",
+                (true, false) => " IS DISTINCT FROM NULL",
+                (false, true) => " IS NULL",
+                (false, false) => " IS NOT NULL",
+            };
+            return Some(test(&operand, words, true));
         }
         let mut terms = Vec::new();
         for (left, right) in self.pairs(left, right)? {
@@ -348,7 +357,12 @@ impl Analyzer<'_> {
         let word = if is_any { "ANY" } else { "ALL" };
         let words = text(format!(" {} {word} (", call.spelled(symbol)));
         let left = call.arguments.first()?.guarded(true);
-        let pieces = vec![OPEN, left, words, array.guarded(true), text(")"), CLOSE];
+        // Without a cast, a subquery here would stand for its rows, and not for the array that it returns.
+        let end = match array.class() {
+            Some(Class::Test) => format!("::{})", self.snapshot.type_text(&array.of)?),
+            _ => ")".to_owned(),
+        };
+        let pieces = vec![OPEN, left, words, array.guarded(true), text(end), CLOSE];
         Some(Node::form(Class::Open, BOOL, pieces))
     }
 

@@ -18,6 +18,8 @@ const RESULT_BYTES_MAX: usize = 256 << 10;
 const DIMENSIONS_MAX: usize = 8;
 /// The elements that a shortened vector keeps.
 const DIMENSIONS_KEPT: usize = 3;
+/// Up to here, no two integers have the same nearest double.
+const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
 pub(super) fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
@@ -104,12 +106,25 @@ fn shortened(json: &str, data_type: DataType) -> String {
     }
 }
 
-/// What serde cannot hold stays text: a very deep document, or one with a number that it would round.
+/// What serde or a client with doubles cannot hold stays text: a very deep document, or a value with a number that either
+/// would round.
 fn cell(json: &str) -> Json {
     check_exact(json)
         .ok()
         .and_then(|()| serde_json::from_str(json).ok())
+        .filter(fits_doubles)
         .unwrap_or_else(|| json.into())
+}
+
+fn fits_doubles(json: &Json) -> bool {
+    match json {
+        Json::Number(number) if !number.is_f64() => number
+            .as_i64()
+            .is_some_and(|own| own.unsigned_abs() <= SAFE_INTEGER_MAX),
+        Json::Array(elements) => elements.iter().all(fits_doubles),
+        Json::Object(members) => members.values().all(fits_doubles),
+        _ => true,
+    }
 }
 
 /// The rows of a query of the catalog as objects without their NULLs, and whether there are more.
