@@ -7,7 +7,7 @@ mod status;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use nodedb_server::cluster;
 use nodedb_server::data_dir::key::{Key, data_key};
@@ -48,10 +48,13 @@ enum Action {
         #[arg(long)]
         url: Option<String>,
     },
-    /// Remove a node permanently
+    /// Remove a node permanently, and replace the cluster's keys
     Remove {
         /// The node's number
         node: u64,
+        /// Keep the keys and the join token, because the node's data directory is destroyed
+        #[arg(long)]
+        keep_keys: bool,
     },
     /// Add or remove a Raft group
     #[command(subcommand)]
@@ -99,10 +102,13 @@ enum Action {
 enum GroupAction {
     /// Add an empty group, and print its number
     Add,
-    /// Remove a group that has no databases
+    /// Remove a group that has no databases, and replace the cluster's keys
     Remove {
         /// The group's number
         group: u16,
+        /// Keep the keys and the join token, because the data directories of its nodes are destroyed
+        #[arg(long)]
+        keep_keys: bool,
     },
 }
 
@@ -131,17 +137,12 @@ pub fn run(arguments: Cluster) -> Result<()> {
         }
         Action::Token => writeln!(out, "{}", cluster::token(dir, key)?)?,
         Action::Status { url } => status::print(dir, options, url.as_deref())?,
-        Action::Remove { node } => {
+        Action::Remove { node, keep_keys } => {
             cluster::remove(dir, key, node)?;
             writeln!(out, "node {node} is removed")?;
-            let place = match cluster::group(dir, key)? {
-                0 => "",
-                _ => " on a node of group 0",
-            };
-            writeln!(
-                std::io::stderr(),
-                "Its data directory still has the cluster's keys. Run ndb cluster rotate-keys{place} to replace them."
-            )?;
+            if !keep_keys {
+                rotate_after_removal(dir, key)?;
+            }
         }
         Action::Group(GroupAction::Add) => {
             let group = cluster::add_group(dir, key)?;
@@ -151,13 +152,12 @@ pub fn run(arguments: Cluster) -> Result<()> {
                 "Start each of its nodes with ndb serve --join ADDRESS:6434 --join-token TOKEN --group {group}."
             )?;
         }
-        Action::Group(GroupAction::Remove { group }) => {
+        Action::Group(GroupAction::Remove { group, keep_keys }) => {
             cluster::remove_group(dir, key, group)?;
             writeln!(out, "group {group} is removed")?;
-            writeln!(
-                std::io::stderr(),
-                "Stop its nodes and erase their data directories, which have the cluster's keys."
-            )?;
+            if !keep_keys {
+                rotate_after_removal(dir, key)?;
+            }
         }
         Action::Split(options) => split::run(dir, key, options)?,
         Action::RotateKeys => rotate_keys(dir, key)?,
@@ -195,6 +195,33 @@ pub fn run(arguments: Cluster) -> Result<()> {
             }
             print_token(&cluster::recover(dir, key)?)?
         }
+    }
+    Ok(())
+}
+
+/// Replaces the keys that the data directory of a removed node still has.
+fn rotate_after_removal(data_dir: &Path, key: Option<&Key>) -> Result<()> {
+    let waiting = match cluster::group(data_dir, key)? {
+        0 => cluster::rotate_keys(data_dir, key).map(|rotation| {
+            let groups = (rotation.waiting_groups.iter()).map(|group| format!("group {group}"));
+            Vec::from_iter(rotation.waiting.iter().map(u64::to_string).chain(groups))
+        }),
+        _ => cluster::rotate_keys_in_group_zero(data_dir, key),
+    };
+    let waiting = waiting.context(
+        "the keys may not be replaced; run ndb cluster rotate-keys on a remaining node of group 0",
+    )?;
+    let mut notes = std::io::stderr();
+    writeln!(
+        notes,
+        "The cluster has new keys. ndb cluster token prints the new join token."
+    )?;
+    if !waiting.is_empty() {
+        let waiting = waiting.join(", ");
+        writeln!(
+            notes,
+            "These take the new keys when they are back: {waiting}."
+        )?;
     }
     Ok(())
 }

@@ -577,7 +577,7 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
         std::io::stdout(),
         "While this runs, open the console at http://{}/ or connect with:\n  psql -h {} -p {} -d nodedb\n  \
          curl -H 'Content-Type: application/sql' -d 'SELECT count(*) FROM packages' http://{}/v1/query\n\
-         Every user of this machine can do that, as with ndb serve.\n",
+         Other users of this machine, except root, cannot connect.\n",
         addresses.http,
         addresses.pg.ip(),
         addresses.pg.port(),

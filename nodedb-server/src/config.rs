@@ -448,7 +448,7 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "superuser_password_file",
         help: "file whose first line is the password of the superuser nodedb, set at each start",
-        default: "none; without a password everybody on this machine is the superuser",
+        default: "none; without a password only root and the server's user can connect",
         set: |c, v| {
             c.superuser_password = Some(PathBuf::from(v));
             Ok(())
@@ -513,6 +513,12 @@ pub static SETTINGS: &[Setting] = &[
             c.rest.anonymous_role = (!v.is_empty()).then(|| v.into());
             Ok(())
         },
+    },
+    Setting {
+        name: "rest_allow_rollback",
+        help: "on: the REST API observes Prefer: tx=rollback",
+        default: "off",
+        set: |c, v| on_or_off(v).map(|is_on| c.rest.allows_rollback = is_on),
     },
     Setting {
         name: "backup_log",
@@ -690,7 +696,7 @@ pub static SETTINGS: &[Setting] = &[
 ];
 
 /// The settings that are on or off. Their flags mean `on` if no value follows.
-pub const SWITCHES: &[&str] = &["no_vote", "log_parameters"];
+pub const SWITCHES: &[&str] = &["no_vote", "log_parameters", "rest_allow_rollback"];
 
 impl Default for Config {
     fn default() -> Config {

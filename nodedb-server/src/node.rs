@@ -120,6 +120,9 @@ impl Node {
             if let Some(roles) = &config.forks.source_superusers {
                 logins.admit_only(roles);
             }
+            if let Some(present) = &config.forks.source_logins {
+                crate::forks::logins::follow_source(&planes.node, &config.data_dir, present)?;
+            }
             planes::check_listen(config, &planes.node)?;
             planes.backups.start_archive(None)?;
             sockets.serve(&planes.pool, &planes.node)?;

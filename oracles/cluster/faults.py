@@ -278,7 +278,7 @@ class Faults:
         old, peer = node.number, self.rng.choice(self.cluster.others(node))
 
         def is_removed():
-            result = self.admin(peer, "remove", old)
+            result = self.admin(peer, "remove", old, "--keep-keys")
             return result.returncode == 0 or f"\n {old} " not in peer.admin("status").stdout
 
         is_removed_first = self.rng.random() < 0.5

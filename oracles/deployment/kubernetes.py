@@ -116,7 +116,7 @@ def check(site):
     write_names(pods, pods[1])
     pods[0].start()
     ready(*pods)
-    pods[1].execute("ndb cluster remove 1")
+    pods[1].execute("ndb cluster remove 1 --keep-keys")
 
     # All pods stop, and come back at other addresses.
     for pod in pods:

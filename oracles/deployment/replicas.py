@@ -62,7 +62,7 @@ def check(site):
     )
     other.start()
     replicas[2].kill()
-    site.ndb("cluster", "remove", "5", "--data-dir", "node1")
+    site.ndb("cluster", "remove", "5", "--keep-keys", "--data-dir", "node1")
     eventually(head, "SELECT id FROM ndb_nodes WHERE role = 'replica' ORDER BY id", [(3,), (4,)])
     eventually(head, "CHECK CLUSTER", [])
 

@@ -49,7 +49,7 @@ def rolling(trial):
             # An election may interrupt it.
             leader = leader_of(nodes)
             words = ["cluster", "remove", old.fields["node"], "--data-dir", leader.data_dir, *keys.get(leader, [])]
-            return trial.ndb(*words, status=None).returncode == 0
+            return trial.ndb(*words, "--keep-keys", status=None).returncode == 0
 
         wait("the removal", is_removed)
         writers.advance(10)

@@ -245,7 +245,7 @@ def removed_in_done(trial):
         new.start()
         trial.until(first, "nodedb", "SELECT raft_group FROM ndb_databases WHERE name = 'moved'", [(2,)])
         eventually("the drop", lambda: trial.sql(first, "nodedb", "DROP DATABASE moved") == [])
-    remove = ["cluster", "group", "remove", 2, "--data-dir", first.data_dir]
+    remove = ["cluster", "group", "remove", 2, "--keep-keys", "--data-dir", first.data_dir]
     eventually("the removal", lambda: trial.ndb(*remove, status=None).returncode == 0)
     source.start()
     stage = "finished" if is_dropped else "cancelled"

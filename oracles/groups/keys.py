@@ -169,7 +169,7 @@ def rotation(trial):
         writer.start()
     try:
         wait_for_commits()
-        assert "on a node of group 0" in cluster(trial, nodes[1], "remove", 2).stderr
+        cluster(trial, nodes[1], "remove", 2, "--keep-keys")
         for generation in (2, 3):
             rotate(trial)
             for group, node in enumerate(nodes):
@@ -204,7 +204,7 @@ def rotation_without_a_group(trial):
     removed, old_token = trial.groups[1].pop(), trial.token
     for node in [*trial.groups[0], removed]:
         node.kill()
-    cluster(trial, second, "remove", 3)
+    cluster(trial, second, "remove", 3, "--keep-keys")
     for node in trial.groups[1]:
         node.kill()
     intruder = Intruder(trial, removed)
@@ -336,7 +336,7 @@ def commands(trial):
     status = cluster(trial, second, "status").stdout
     assert all(node.fields["peer"] in status for node in trial.groups[1]) and first.fields["peer"] not in status
     same(cluster(trial, second, "group", "add").stdout, "group 2\n")
-    cluster(trial, second, "group", "remove", 2)
+    cluster(trial, second, "group", "remove", 2, "--keep-keys")
     same(cluster(trial, second, "transfer").stdout, "node 2 leads\n")
 
     def set_password():

@@ -124,7 +124,10 @@ def tools(trial):
         slot = "SELECT pg_create_logical_replication_slot('one', 'pgoutput')"
         trial.sql(second, name, slot)
         trial.sql(first, "nodedb", f"DROP DATABASE {name}")
-    trial.sql(second, "a", "CREATE FORK trial")
+    [(fork, *_)] = trial.sql(second, "a", "CREATE FORK trial")
     session = trial.connect(second.url("a"))
     trial.callback(attempt, session, "DROP FORK trial")
-    eventually("a warning", lambda: attempt(session, f"ALTER ROLE app PASSWORD '{trial.random.random()}'")[1])
+    log_in = lambda: subprocess.run(["psql", fork, "-U", "app", "-c", "SELECT"], capture_output=True).returncode
+    same(log_in(), 0)
+    trial.sql(first, "nodedb", "ALTER ROLE app NOLOGIN")
+    eventually("the revocation in the fork", log_in)

@@ -41,7 +41,6 @@ def values(server, sql, client):
     assert client.read(ALL) == []
     assert not sql("SELECT FROM pg_namespace WHERE nspname = 'values'")
     client.write([])
-    sql('ALTER TABLE "values".samples RESET (retention)')
     special = [STALE, NAN, *map(bits, [0.0, -0.0, float("inf"), float("-inf"), 5e-324, 1.7976931348623157e308, 0.1])]
     times = [-210866803200000, -1, 0, 1, NOW, LATEST // 1000]
     # So many rows of one shard become columns.
@@ -188,6 +187,7 @@ def changed_by_sql(server, sql, client):
     assert client.read(ALL) == [b, c]
     client.write([(a[0], [(NOW + 9, 0)])])
     assert client.read([("n", "=", "a")]) == [(a[0], [*a[1], (NOW + 9, 0)])]
+    sql("ALTER TABLE changed_by_sql.series DROP CONSTRAINT series_check")
     sql("""UPDATE changed_by_sql.series SET labels = '{"n": "b", "x": 1, "y": ""}' WHERE labels->>'n' = 'c'""")
     assert client.read([("n", "=", "b")]) == [(b[0], b[1] + c[1])]
     # A table of the user: partitioned, without a key, with a further column and a constraint.

@@ -46,15 +46,16 @@ def fill(random, client, judge, now):
     """Writes in random order, with repetitions. Returns the samples of each set of labels."""
     series, stored = [random_series(random) for _ in range(150)], {}
     for _ in range(12):
-        request = []
+        request, status = [], 204
         for labels in random.choices(series, k=40):
             samples = [(now + random.randrange(20), random.choice(VALUES)) for _ in range(random.randint(1, 4))]
             for at, value in samples:
-                stored.setdefault(tuple(sorted(labels.items())), {}).setdefault(at, value)
+                if stored.setdefault(tuple(sorted(labels.items())), {}).setdefault(at, value) != value:
+                    status = 400
             given = [*labels.items(), *[("empty", "")] * random.randint(0, 1)]
             request.append((random.sample(given, len(given)), samples))
         for _ in range(random.randint(1, 2)):
-            client.write(request, random.choice([1, 2]))
+            client.write(request, random.choice([1, 2]), status)
     judge.write([(list(labels), [(now, 0)]) for labels in stored])
     return stored
 

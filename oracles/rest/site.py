@@ -12,6 +12,7 @@ import psycopg
 from end_users.site import AUDIENCE, ISSUER, ORIGIN, SECRET, claims
 
 SETTINGS = ["--rest-schemas", "public,other", "--rest-anonymous-role", "visitor", "--http-allow-origin", ORIGIN]
+SETTINGS += ["--rest-allow-rollback", "on"]
 LOGINS = f"""
 CREATE ROLE member; CREATE ROLE visitor;
 ALTER ROLE member BUDGET (requests_per_second = 'unlimited', statement_timeout = '120s');

@@ -70,7 +70,7 @@ fn password(config: &Config) -> io::Result<Finding> {
     let address = SocketAddr::new(host, config.http_port);
     match admits_anybody(address) {
         Some(true) => unmet(
-            format!("every local user is the superuser of the server at {address}"),
+            format!("the superuser has no password on the server at {address}"),
             advice,
         ),
         Some(false) => good(format!("the server at {address} asks for one")),

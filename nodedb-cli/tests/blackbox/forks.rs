@@ -12,6 +12,8 @@ use crate::cluster::until;
 use crate::damage::ndb;
 use crate::load::rows;
 use crate::server::{Folder, HANG_MAX, Server, connect, serving};
+use crate::users::revoked::until_closed;
+use crate::users::{other_user, postgres};
 
 /// Returns a range of ports for four forks. It lies below those that the system gives to other sockets.
 fn port_range() -> String {
@@ -441,33 +443,54 @@ async fn until_admits(url: &str, user: &str, password: &str) {
 }
 
 #[tokio::test]
-async fn a_revocation_warns_of_forks() {
-    let folder = Folder::new("fork-warnings");
-    let server = start(folder.path(), &port_range(), &[]);
-    let url = format!("postgres://test@{}/nodedb", server.pg);
-    let (client, mut connection) = tokio_postgres::connect(&url, NoTls).await.expect("a login");
-    let statements = tokio::spawn(async move {
-        for sql in [
-            "CREATE USER ada PASSWORD 'a'",
-            "ALTER ROLE ada PASSWORD 'b'",
-            "CREATE TOKEN t FOR ada VALID FOR '1 day'",
-            "CREATE FORK f",
-            "ALTER ROLE ada CREATEDB",
-            "DROP ROLE IF EXISTS nobody",
-            "ALTER ROLE ada PASSWORD 'c'",
-            "DROP TOKEN t FOR ada",
-            "ALTER ROLE ada NOLOGIN",
-            "DROP ROLE ada",
-        ] {
-            client.batch_execute(sql).await.expect(sql);
-        }
-    });
-    let mut notices = String::new();
-    while let Some(message) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
-        notices += &format!("{message:?}");
+async fn a_revocation_reaches_a_fork() {
+    let (folder, ports) = (Folder::new("fork-revocations"), port_range());
+    let server = start(folder.path(), &ports, &[]);
+    let client = server.connect().await;
+    let mut logins = Vec::new();
+    for name in ["changed", "dropped", "locked", "expired", "kept"] {
+        rows(&client, &format!("CREATE USER {name} PASSWORD 'old'")).await;
     }
-    statements.await.expect("they succeed");
-    assert_eq!(notices.matches("forks may still").count(), 4, "{notices}");
+    let token = value(&client, "CREATE TOKEN t FOR kept VALID FOR '1 day'").await;
+    let url = value(&client, "CREATE FORK f").await;
+    rows(
+        &connect(address_in(&url)).await,
+        "CREATE USER of_fork PASSWORD 'old'",
+    )
+    .await;
+    let kept = postgres(address_in(&url), "kept", "old")
+        .await
+        .expect("a login");
+    for (user, password, revocation) in [
+        ("changed", "old", "ALTER ROLE changed PASSWORD 'new'"),
+        ("dropped", "old", "DROP ROLE dropped"),
+        ("locked", "old", "ALTER ROLE locked NOLOGIN"),
+        (
+            "expired",
+            "old",
+            "ALTER ROLE expired VALID UNTIL '2000-01-01'",
+        ),
+        ("token", &token, "DROP TOKEN t FOR kept"),
+    ] {
+        let session = postgres(address_in(&url), user, password)
+            .await
+            .expect(user);
+        rows(&client, revocation).await;
+        until_closed(&session).await;
+        assert!(!admits(&url, user, password).await, "{revocation}");
+        logins.push((user, password));
+    }
+    assert_eq!(value(&kept, "SELECT current_user").await, "kept");
+    if other_user::is_root() {
+        other_user::assert_only_root_is_trusted(address_in(&url));
+    }
+
+    assert!(server.terminate().success());
+    let _server = start(folder.path(), &ports, &[]);
+    until_admits(&url, "of_fork", "old").await;
+    for (user, password) in logins {
+        assert!(!admits(&url, user, password).await, "{user}");
+    }
 }
 
 #[tokio::test]
@@ -504,7 +527,7 @@ async fn revoked_superusers_cannot_log_in() {
     }
     until_admits(&present, "nodedb", "root").await;
     assert!(!admits(&present, "nodedb", "any").await);
-    assert!(admits(&present, "token", &token).await);
+    assert!(!admits(&present, "token", &token).await);
 
     let past = value(&client, &format!("CREATE FORK past AS OF {commit}")).await;
     assert!(admits(&past, "changed", "new").await);

@@ -1,5 +1,8 @@
 //! HTTP as any client speaks it: one request per connection, read to its end.
 
+mod budgets;
+mod prometheus;
+
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

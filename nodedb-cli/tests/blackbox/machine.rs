@@ -94,7 +94,7 @@ async fn the_production_checklist_is_checked() {
         &format!(
             "{port} --superuser-password-file password --tls-cert cert.pem --tls-key password"
         ),
-        &["error password every local user", "error certificate"],
+        &["error password the superuser has no password", "error certificate"],
     );
     let (client, sql) = (
         server.connect().await,

@@ -1,5 +1,9 @@
 //! Users and passwords, over every protocol.
 
+pub mod other_user;
+pub mod revoked;
+mod trusted_calls;
+
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -93,7 +97,7 @@ async fn current_user(client: &Client) -> String {
 async fn a_password_is_asked_for_over_every_protocol() {
     let folder = Folder::new("users");
     let server = start(&folder);
-    // Until the superuser has a password, everybody on this machine is the superuser.
+    // Until the superuser has a password, the server's own user is the superuser.
     let client = postgres(server.pg, "anybody", "")
         .await
         .expect("nobody is refused");

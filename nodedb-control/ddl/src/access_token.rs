@@ -1,9 +1,11 @@
 //! `CREATE TOKEN` and `DROP TOKEN`.
 
+use std::sync::atomic::Ordering;
+
 use futures::future::LocalBoxFuture;
 use nodedb_expr::function::add_in;
 use nodedb_transaction::node::activity::now_us;
-use nodedb_transaction::node::forks::revocation_warning;
+use nodedb_transaction::node::principal::Credential;
 use nodedb_transaction::random::random;
 use nodedb_types::access_token::{self, AccessToken};
 use nodedb_types::datetime::{Interval, TimeZone};
@@ -51,6 +53,25 @@ fn check_permitted(ddl: &DdlContext, role: &Role) -> Result<()> {
     }
 }
 
+/// Fails with 42501 if the session has logged in with a token that expires before `valid_until`.
+fn check_not_outliving(ddl: &DdlContext, valid_until: i64) -> Result<()> {
+    let node = &ddl.worker().node;
+    let Some(session) = node.sessions.activity(ddl.context.session) else {
+        return Ok(());
+    };
+    let Credential::Token(hash) = &session.credential else {
+        return Ok(());
+    };
+    let role = node.catalogs.shared().role_by_id(session.role);
+    let mut tokens = role.iter().flat_map(|role| &role.tokens);
+    if tokens.any(|own| own.hash == *hash && valid_until <= own.valid_until) {
+        return Ok(());
+    }
+    let message = "a token cannot create a token that outlives it";
+    Err(Failure::new(SqlState::InsufficientPrivilege, message)
+        .with_hint("Specify a shorter time, or log in with a password or a certificate."))
+}
+
 /// Creates an access token for a role, and returns the secret that clients log in with. Only a hash is stored, so the
 /// secret cannot be retrieved later.
 pub fn create<'a>(
@@ -78,6 +99,7 @@ pub fn create<'a>(
         }
         let created = now_us(&ddl.worker().node.clock);
         let valid_until = expiry(created, valid_for, &ddl.context.info.inputs.style.zone)?;
+        check_not_outliving(ddl, valid_until)?;
         let text = access_token::new_text(role.id, random()?);
         role.tokens.push(AccessToken {
             name,
@@ -110,10 +132,14 @@ pub fn drop_token<'a>(
         let Some(at) = role.tokens.iter().position(|token| token.name == name) else {
             return missing(SqlState::UndefinedObject, "token", name, if_exists);
         };
-        role.tokens.remove(at);
+        let dropped = role.tokens.remove(at);
+        if let Some(session) = ddl.worker().node.sessions.activity(ddl.context.session)
+            && matches!(session.credential, Credential::Token(own) if own == dropped.hash)
+        {
+            session.has_grace.store(true, Ordering::Relaxed);
+        }
         write(ddl, role).await?;
-        let warning = revocation_warning(&ddl.worker().node);
-        Ok(Outcome::noted(Vec::from_iter(warning)))
+        Ok(Outcome::Done)
     })
 }
 

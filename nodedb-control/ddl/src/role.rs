@@ -12,8 +12,8 @@ use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::role::row;
 use nodedb_transaction::catalog::system;
 use nodedb_transaction::execute::compute::offload;
-use nodedb_transaction::node::forks::revocation_warning;
 use nodedb_transaction::node::ids::Counter;
+use nodedb_transaction::node::principal::Credential;
 use nodedb_transaction::persist::store;
 use nodedb_transaction::random::random;
 use nodedb_transaction::transaction::{Command, StatementContext};
@@ -168,7 +168,9 @@ async fn apply(ddl: &DdlContext, role: &mut Role, options: Options) -> Result<Ve
             notice("empty string is not a valid password, clearing password");
         }
         if role.password.is_none() && role.id == RoleId::OWNER {
-            notice("any user of this machine can now connect as superuser without a password");
+            notice(
+                "root and the server's user of the operating system can now connect without a password",
+            );
         }
     }
     let is_on_network = ddl.worker().node.is_on_network.load(Ordering::Relaxed);
@@ -422,12 +424,16 @@ pub async fn alter(
 ) -> Result<Outcome> {
     let may = |role: &Role| check_may(ddl, role, Action::Alter(&options));
     let mut role = held(ddl, name, may, stop).await?;
-    let (password, could_log_in) = (role.password.clone(), role.has(Right::Login));
-    let mut notices = apply(ddl, &mut role, options).await?;
-    let is_revoked = role.password != password || !role.has(Right::Login);
-    // Forks follow the password of the built-in superuser.
-    if could_log_in && is_revoked && role.id != RoleId::OWNER {
-        notices.extend(revocation_warning(&ddl.worker().node));
+    let session = ddl.worker().node.sessions.activity(ddl.context.session);
+    let own = session.filter(|own| own.role == role.id && options.password.is_some());
+    let own = own.map(|own| (own.credential.clone(), role.clone()));
+    if let Some((Credential::Token(_), _)) = own {
+        return Err(refused("a token cannot set the password of its own role")
+            .with_detail("The password would outlive the token."));
+    }
+    let notices = apply(ddl, &mut role, options).await?;
+    if let Some((credential, old)) = own {
+        credential.change_password(&old, &role);
     }
     write(ddl, role).await?;
     Ok(Outcome::noted(notices))
@@ -589,10 +595,6 @@ pub async fn drop_roles(
                 write(ddl, changed).await?;
             }
         }
-    }
-    // Each missing role has a notice.
-    if notices.len() < names.len() {
-        notices.extend(revocation_warning(&ddl.worker().node));
     }
     Ok(Outcome::noted(notices))
 }

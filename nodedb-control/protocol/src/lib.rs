@@ -31,6 +31,7 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
+use crate::listener::local_user::LocalUser;
 use crate::stream::Stream;
 use nodedb_control::worker::pool::{Pool, Purpose};
 use nodedb_transaction::node::activity::Protocol;
@@ -88,6 +89,7 @@ pub fn accept_unix(
 async fn accept_all(listener: &TcpListener, pool: &Pool, node: &Node, serve: Serve) {
     loop {
         let (stream, admission, eviction) = admission::accept(|| listener.accept(), node).await;
+        let user = LocalUser::of(node, &stream);
         let Ok(stream) = stream.into_std() else {
             continue;
         };
@@ -97,7 +99,7 @@ async fn accept_all(listener: &TcpListener, pool: &Pool, node: &Node, serve: Ser
             Box::new(move |worker| {
                 Box::pin(async move {
                     if let Ok(stream) = TcpStream::from_std(stream) {
-                        let stream = Stream::accepted(stream, admission.clone());
+                        let stream = Stream::accepted(stream, user, admission.clone());
                         admission.serve(eviction, serve(stream, worker)).await;
                     }
                 })

@@ -139,12 +139,15 @@ impl Client {
         let user = client.certified.clone().unwrap_or_else(|| OWNER.to_owned());
         let certified = client.certified.as_deref();
         // A client that needs a password sends it with AUTH or HELLO.
-        if let Ok(Demand::Nothing(role)) =
+        if let Ok(Demand::Nothing(principal)) =
             login::demand(&client.worker.node, &user, origin, certified)
-            && client.admission.log_in(&client.worker.node, &role).is_ok()
+            && client
+                .admission
+                .log_in(&client.worker.node, &principal.role)
+                .is_ok()
         {
-            client.session = Session::new(&client.worker, origin, &role, [], Vec::new()).ok();
-            client.memory = Memory::new(&client.worker.node.shared().buffers_of(&role));
+            client.session = Session::open(&client.worker, origin, &principal, [], Vec::new()).ok();
+            client.memory = Memory::new(&client.worker.node.shared().buffers_of(&principal.role));
         }
         if let Some(session) = &client.session {
             client.listing.enter(session);
@@ -653,19 +656,20 @@ impl Client {
         let user = opening::role_name(node, user);
         let certified = self.certified.as_deref();
         let admission = &self.admission;
-        let role =
+        let principal =
             login::with_password(node, admission, user, password, self.origin, certified).await;
-        let role = role.map_err(|failure| match failure.code() {
+        let principal = principal.map_err(|failure| match failure.code() {
             SqlState::InvalidPassword => refused(),
             _ => error_of(&failure),
         })?;
-        (self.admission.log_in(node, &role)).map_err(|failure| error_of(&failure))?;
-        let session = Session::new(&self.worker, self.origin, &role, [], Vec::new());
+        (self.admission.log_in(node, &principal.role)).map_err(|failure| error_of(&failure))?;
+        let session = Session::open(&self.worker, self.origin, &principal, [], Vec::new());
         let session = session.map_err(|failure| error_of(&failure))?;
         self.listing.enter(&session);
         self.session = Some(session);
         self.databases = Databases::default();
-        self.memory.move_to(&node.shared().buffers_of(&role));
+        self.memory
+            .move_to(&node.shared().buffers_of(&principal.role));
         Ok(())
     }
 

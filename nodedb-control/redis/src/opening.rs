@@ -4,7 +4,6 @@
 //! then answers the first request as usual. A right password is remembered, so it is not hashed twice.
 
 use bytes::{Bytes, BytesMut};
-use nodedb_bridge::budget::share::Claimant;
 use nodedb_control::worker::pool::Purpose;
 use nodedb_protocol::login::{self, Demand};
 use nodedb_protocol::stream::Stream;
@@ -28,8 +27,8 @@ pub(super) async fn purpose(node: &Node, stream: &mut Stream) -> Option<Purpose>
     let (origin, certified) = (stream.origin(node, Protocol::Resp), stream.certified());
     let certified = certified.as_deref();
     let demand = login::demand(node, certified.unwrap_or(OWNER), origin, certified);
-    if let Ok(Demand::Nothing(role)) = demand {
-        return Some(Purpose::of(Claimant::of_role(&role)));
+    if let Ok(Demand::Nothing(principal)) = demand {
+        return Some(Purpose::of(principal.claimant()));
     }
     // reason: a client that does not say who it is holds a connection.
     let words = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, first_request(stream));
@@ -38,10 +37,8 @@ pub(super) async fn purpose(node: &Node, stream: &mut Stream) -> Option<Purpose>
         return Some(Purpose::Session);
     };
     let (admission, user) = (&stream.admission, role_name(node, user));
-    let role = login::with_password(node, admission, user, password, origin, certified).await;
-    Some(role.map_or(Purpose::Session, |role| {
-        Purpose::of(Claimant::of_role(&role))
-    }))
+    let principal = login::with_password(node, admission, user, password, origin, certified).await;
+    Some(principal.map_or(Purpose::Session, |own| Purpose::of(own.claimant())))
 }
 
 /// Returns the client's first request, and leaves it in the stream. Returns `None` if it is invalid, incomplete or too long.

@@ -195,6 +195,8 @@ impl Session {
             let (clock, database) = (node.clock.clone(), worker.catalog.load().database());
             let mut activity = Activity::new(id, (role, &database), origin, clock, recipients);
             activity.needs_login = principal.needs_login();
+            activity.credential = principal.credential.clone();
+            activity.has_grace = principal.is_restricted().into();
             activity.allowance = allowance;
             activity.author = Author::of_login(&payer, claimant, principal.is_restricted());
             activity.restricted = principal.is_restricted().then(|| principal.id());
@@ -285,6 +287,7 @@ impl Session {
             let message = format!("role \"{}\" is not permitted to log in", role.name);
             return Err(Failure::new(SqlState::InvalidAuthorization, message));
         }
+        self.principal().check(node)?;
         let database = catalog.database_named(&self.info.database)?;
         node.check_served(id)?;
         if is_locked || database.id != id || !database.allows_connections {

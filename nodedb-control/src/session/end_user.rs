@@ -3,7 +3,9 @@
 //! The lists themselves are in [`nodedb_query::restricted`].
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use nodedb_planner::plan::Command;
 use nodedb_query::{Bound, restricted};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_transaction::node::principal::Basis;
@@ -14,7 +16,7 @@ use super::{Session, budget};
 
 /// How often [`watch`] checks a session.
 const WATCH_NS: u64 = 500_000_000;
-/// The number of failed checks of a login before its session is terminated. Meanwhile the listener can send the reason.
+/// The number of failed checks of a login before a session with a grace period is terminated.
 const GRACE_CHECKS: u32 = 4;
 
 /// Updates what statements see of the end user, after a change of the settings or of the current role.
@@ -91,19 +93,35 @@ pub fn check_beyond_routines(session: &Session) -> Result<()> {
     }
 }
 
-/// Fails with 42501 if a statement uses more than the routines to which the session's token is limited.
+/// Fails with 42501 if a statement uses more than the routines to which the session's token is limited. Call it
+/// just before the statement runs.
 pub(super) fn check_bound(session: &Session, bound: &Bound) -> Result<()> {
+    note_writes(session, bound);
     match only_routines(session) {
         Some(routines) if !bound.calls_only(routines) => check_beyond_routines(session),
         _ => Ok(()),
     }
 }
 
-/// Starts a task that terminates a client's session soon after its restricted login has ended, or when a transaction lasts
+/// Notes in the transaction of a restricted session that a statement writes or locks rows, if it does.
+pub(super) fn note_writes(session: &Session, bound: &Bound) {
+    if session.principal().is_restricted()
+        && (bound.command() != Command::Select
+            || bound.locks_rows()
+            || !bound.writes_before().is_empty())
+    {
+        session.block.has_written.set(true);
+    }
+}
+
+/// Starts a task that terminates a client's session soon after its login has expired, or when a transaction lasts
 /// longer than its budget allows. So neither depends on the protocol, or on a client that reads.
 pub(super) fn watch(session: &Session) {
     let most_ms = budget::limit(session, Limit::TransactionTimeout);
-    if most_ms.is_none() && !session.principal().is_restricted() {
+    if most_ms.is_none()
+        && !session.principal().credential.can_expire()
+        && !session.principal().is_restricted()
+    {
         return;
     }
     let (worker, principal) = (session.worker.clone(), session.principal().clone());
@@ -121,7 +139,11 @@ pub(super) fn watch(session: &Session) {
                 activity.failed("", &Limit::TransactionTimeout.exceeded(ms));
                 break;
             }
-            late += u32::from(principal.check(node).is_err());
+            match principal.check(node) {
+                Ok(()) => late = 0,
+                Err(_) if activity.has_grace.load(Ordering::Relaxed) => late += 1,
+                Err(reason) => return node.sessions.terminate(id, reason),
+            }
         }
         cancel.terminate();
     }));

@@ -52,6 +52,7 @@ pub(super) struct Inner {
     pub random_seed: Cell<Option<u64>>,
     pub model_calls: Cell<super::routine::model_calls::Calls>,
     pub returned_types: super::routine::ReturnedTypes,
+    pub trusted_writes: super::routine::trusted_writes::Answers,
 }
 
 struct RoutineLevel {
@@ -60,6 +61,8 @@ struct RoutineLevel {
     /// The rows of an outer statement that must not grant access to the routines that this one calls.
     hidden_rows: Option<Rc<UncheckedRows>>,
     trigger_depth: usize,
+    /// Whether a trigger, a policy, a default or a check has called it.
+    is_of_rule: bool,
     /// For the variables of all levels.
     account: Arc<MemoryAccount>,
     /// Tells where the routine is, as a line of a failure's context.
@@ -85,6 +88,17 @@ impl Inner {
         if let Some(level) = self.levels.borrow_mut().last_mut() {
             level.trigger_depth = depth;
         }
+    }
+
+    /// Marks the innermost running routine as one that a trigger, a policy, a default or a check has called.
+    pub fn mark_rule(&self) {
+        if let Some(level) = self.levels.borrow_mut().last_mut() {
+            level.is_of_rule = true;
+        }
+    }
+
+    pub fn is_in_rule(&self) -> bool {
+        self.levels.borrow().iter().any(|level| level.is_of_rule)
     }
 
     pub fn trigger_depth(&self) -> usize {
@@ -196,6 +210,7 @@ impl Session {
             reads_as,
             hidden_rows: None,
             trigger_depth,
+            is_of_rule: false,
             account,
             position: None,
         });

@@ -29,6 +29,7 @@ use nodedb_sql::statement::view::CreateMaterializedView;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::node::groups::messages::Forwarded;
+use nodedb_transaction::node::principal::Credential;
 use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{StatementContext, Transaction};
 use nodedb_transaction::write::audit::By;
@@ -336,12 +337,23 @@ impl Session {
             database: self.worker.database().0,
             roles: [activity.role.0, self.login.id.0, self.info.role.0],
             needs_login: activity.needs_login,
+            token: match activity.credential {
+                Credential::Token(hash) => Some(hash),
+                _ => None,
+            },
             settings: forward::settings(&self.settings, &parsed.statement)?,
             client: activity.origin.client,
             protocol: activity.origin.protocol.name().to_owned(),
             routines: routines.iter().map(named).collect(),
         };
-        forward::send(&self.worker, statement, deadline).await
+        forward::send(
+            &self.worker,
+            activity,
+            statement,
+            &parsed.statement,
+            deadline,
+        )
+        .await
     }
 
     /// Runs `REASSIGN OWNED` or `DROP OWNED` outside of group 0. If it concerns a database, group 0 does that part first.

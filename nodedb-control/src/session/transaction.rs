@@ -3,6 +3,7 @@
 //! A listener asks [`Session::status`] what to tell the client, and calls [`Session::fail`] whenever it
 //! reports an error: from then on the transaction can only be ended, or rolled back to a savepoint.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -45,6 +46,54 @@ pub(super) struct Block {
     /// What `SET LOCAL` has changed, with the value before.
     local: Vec<(String, String)>,
     savepoints: Vec<Savepoint>,
+    /// Whether a statement of a restricted session has begun to write or to lock rows in it.
+    pub has_written: Cell<bool>,
+    /// Whether it is the transaction of one call. See [`Separate`].
+    pub is_separate: bool,
+}
+
+/// A session whose transaction is set aside for another one. Dropping it rolls that back, unless it has committed.
+pub(super) struct Separate<'s> {
+    pub session: &'s mut Session,
+    outer: Block,
+    named: super::cursor::Named,
+}
+
+impl<'s> Separate<'s> {
+    pub fn begin(session: &'s mut Session) -> Separate<'s> {
+        let modes = session.modes();
+        let outer = std::mem::take(&mut session.block);
+        let named = std::mem::take(&mut session.named);
+        session.begin(modes);
+        (session.block.is_implicit, session.block.is_separate) = (true, true);
+        session.block.local.clone_from(&outer.local);
+        Separate {
+            session,
+            outer,
+            named,
+        }
+    }
+
+    /// What `SET LOCAL` has changed lasts until the outer transaction ends.
+    pub async fn commit(mut self, deadline: &Deadline) -> Result<()> {
+        self.outer.local = std::mem::take(&mut self.session.block.local);
+        self.session.commit(deadline).await
+    }
+}
+
+impl Drop for Separate<'_> {
+    fn drop(&mut self) {
+        let session = &mut *self.session;
+        if session.is_in_transaction() {
+            session.leave(true);
+        }
+        session.block = std::mem::take(&mut self.outer);
+        session.named = std::mem::take(&mut self.named);
+        let txn = session.transaction().map(|own| own.id);
+        session.effects.locks.owner.set_txn(txn);
+        session.show_block();
+        session.show_modes();
+    }
 }
 
 /// What a `ROLLBACK TO` gives back besides rows.

@@ -106,7 +106,9 @@ pub(super) async fn place(
 /// Sends a request to the leader of this data directory's group. That passes it on if it is for group 0.
 pub fn command(data_dir: &Path, key: Option<&Key>, message: &Message) -> Result<Answer> {
     let delivery = match message {
-        Message::AddGroup { .. } | Message::RemoveGroup(_) => Delivery::AtMostOnce,
+        Message::AddGroup { .. } | Message::RemoveGroup(_) | Message::RotateKeys => {
+            Delivery::AtMostOnce
+        }
         _ => Delivery::AtLeastOnce,
     };
     Answer::decode(&admin::command(data_dir, key, message.encode(), delivery)?)
@@ -123,6 +125,14 @@ pub fn add_group(data_dir: &Path, key: Option<&Key>) -> Result<GroupId> {
 /// Removes a Raft group from the cluster of this data directory. Fails with 55000 if it has databases.
 pub fn remove_group(data_dir: &Path, key: Option<&Key>, group: GroupId) -> Result<()> {
     command(data_dir, key, &Message::RemoveGroup(group))?.done()
+}
+
+/// Has group 0 replace the cluster's keys. Returns the nodes and the groups that do not have the new ones yet.
+pub fn rotate_keys_in_group_zero(data_dir: &Path, key: Option<&Key>) -> Result<Vec<String>> {
+    match command(data_dir, key, &Message::RotateKeys)? {
+        Answer::Lines(waiting) => Ok(waiting),
+        other => Err(other.unexpected()),
+    }
 }
 
 /// Whether the group of this data directory has a leader with a copy of the directory.

@@ -31,7 +31,7 @@ pub use nodedb_cluster::admin::{
 };
 
 pub use ffi::terminate;
-pub use groups::{add_group, command, has_directory, remove_group};
+pub use groups::{add_group, command, has_directory, remove_group, rotate_keys_in_group_zero};
 pub(crate) use member::Member;
 pub use recovery::{check_single_group, rebuild, replace_group};
 

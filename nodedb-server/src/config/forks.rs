@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use nodedb_transaction::node::principal::inherited::Facts;
 use nodedb_types::scram::Verifier;
 
 /// The settings of a node's forks.
@@ -17,6 +18,8 @@ pub struct ForkConfig {
     pub(crate) source_password: Option<Verifier>,
     /// In the process of a fork from the past, the only other roles that may log in, with their passwords in the source.
     pub(crate) source_superusers: Option<Vec<nodedb_protocol::login::KnownLogin>>,
+    /// In the process of a fork from the present, the logins that the source has accepted at its start.
+    pub(crate) source_logins: Option<Facts>,
 }
 
 impl Default for ForkConfig {
@@ -27,6 +30,7 @@ impl Default for ForkConfig {
             dir: None,
             source_password: None,
             source_superusers: None,
+            source_logins: None,
         }
     }
 }

@@ -2,19 +2,22 @@
 //!
 //! The child is `ndb serve --fork-child`. It gets no environment and only the settings in [`INHERITED`], so it knows no
 //! archive and no credentials. Secrets go through the pipe at its standard input: first one line with a [`Handover`], then
-//! the key of an encrypted directory (K3). The server keeps the pipe open, and the child exits when it is closed.
+//! the key of an encrypted directory (K3). Later lines have the source's [logins](super::logins). The child exits when the
+//! pipe is closed.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{self, ChildStdin, Command, Stdio};
+use std::process::{self, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, SyncSender};
 
 use nodedb_protocol::login::KnownLogin;
 use nodedb_transaction::node::Node;
+use nodedb_transaction::node::principal::inherited::Facts;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::scram::Verifier;
 use nodedb_types::{Failure, Result, RoleId, SqlState};
@@ -58,6 +61,8 @@ pub struct Handover {
     /// For a fork from the past, the ids, names and verifiers of the superusers that can log in to the source now. It admits no other
     /// role, because its catalog has the privileges and the credentials that were revoked since.
     superusers: Option<Vec<(u32, String, Option<String>)>>,
+    /// For a fork from the present, the source's logins at the start of the process. It is set only for that start.
+    pub(super) logins: Option<Facts>,
 }
 
 impl Handover {
@@ -86,6 +91,7 @@ impl Handover {
             requires_passwords: record.requires_passwords || config.requires_passwords,
             password: catalog.as_ref().and_then(|own| verifier(&own.owner())),
             superusers: record.is_past.then(superusers),
+            logins: None,
         }
     }
 
@@ -118,6 +124,7 @@ impl Handover {
         // A superuser with a password has the same effect.
         config.requires_passwords = self.requires_passwords && password.is_none();
         config.forks.source_password = password;
+        config.forks.source_logins = self.logins;
         let parsed = |(id, name, text): (u32, String, Option<String>)| KnownLogin {
             id: RoleId(id),
             name,
@@ -139,10 +146,19 @@ fn first_line() -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
+fn write_line(pipe: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    pipe.write_all(&line)
+}
+
 /// The running process of a fork. Dropping it kills the process, and blocks until that has ended.
 pub(super) struct Child {
     process: process::Child,
-    input: Option<ChildStdin>,
+    /// Leads to the thread that has the pipe, so that a process which does not read blocks nobody else.
+    input: SyncSender<Arc<Facts>>,
+    /// The source's logins as the process has last got them. `None` for a fork from the past.
+    logins: Option<Arc<Facts>>,
     is_ready: Arc<AtomicBool>,
 }
 
@@ -213,22 +229,35 @@ impl Child {
         let (output, writer) = io::pipe()?;
         command.stdin(Stdio::piped());
         let mut process = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
-        let mut child = Child {
-            input: process.stdin.take(),
+        let mut input = process.stdin.take().expect("it is a pipe");
+        let (sender, changes) = mpsc::sync_channel::<Arc<Facts>>(1);
+        let child = Child {
+            input: sender,
+            logins: handover.logins.clone().map(Arc::new),
             process,
             is_ready: Arc::default(),
         };
         let (fork, is_ready) = (name.to_owned(), child.is_ready.clone());
         let thread = std::thread::Builder::new().name("ndb-fork-log".to_owned());
         thread.spawn(move || relay(output, &fork, &is_ready))?;
-        let input = child.input.as_mut().expect("it is a pipe");
-        let mut line = serde_json::to_vec(handover)?;
-        line.push(b'\n');
-        input.write_all(&line)?;
+        write_line(&mut input, handover)?;
         if let Some((_, secret)) = &key {
             input.write_all(secret)?;
         }
+        let thread = std::thread::Builder::new().name("ndb-fork-pipe".to_owned());
+        thread.spawn(move || (changes.iter()).try_for_each(|own| write_line(&mut input, &*own)))?;
         Ok(child)
+    }
+
+    /// Tells the process the source's logins, unless it has them. Call it again later, because the process may be busy.
+    pub fn send_logins(&mut self, present: &Arc<Facts>) {
+        // Until it is ready, the pipe is for the key.
+        if self.is_ready()
+            && let Some(known) = &mut self.logins
+            && (known == present || self.input.try_send(present.clone()).is_ok())
+        {
+            known.clone_from(present);
+        }
     }
 
     pub fn id(&self) -> u32 {

@@ -12,6 +12,7 @@ mod child;
 mod ffi;
 mod folder;
 pub(crate) mod isolation;
+pub(crate) mod logins;
 mod record;
 mod supervisor;
 mod work;

@@ -9,10 +9,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use nodedb_transaction::node::forks::Change;
+use nodedb_transaction::node::principal::inherited;
 use nodedb_transaction::shutdown;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::child::{Child, Handover};
+use super::logins::SourceFacts;
 use super::work::{Reservation, spawn};
 use super::{Entry, NodeForks, State};
 use crate::data_dir::key::is_key_of;
@@ -197,8 +199,10 @@ impl NodeForks {
 
     fn run_rounds(self: &Arc<Self>) {
         let mut low_since: Option<Instant> = None;
+        let mut logins = SourceFacts::default();
         while !matches!(self.lock().supervisor, Supervisor::Stopped) {
             self.start_queued();
+            self.send_logins(&mut logins);
             self.store_keys();
             // A copy that notices a low disk ends by itself, so this comes before the look at the disk.
             let is_copying = self.is_copying();
@@ -226,6 +230,19 @@ impl NodeForks {
         }
         // They are cancelled, and only answer their statements.
         self.start_queued();
+    }
+
+    /// Tells the processes which logins the source still accepts (F5).
+    fn send_logins(&self, logins: &mut SourceFacts) {
+        let node = (self.lock().source.as_ref()).and_then(|source| source.node.upgrade());
+        // A cluster node has no catalog until it hears of a commit.
+        let Some(node) = node.filter(|node| node.catalogs.shared().version() > 0) else {
+            return;
+        };
+        let present = logins.of(&node);
+        for entry in self.lock().forks.values_mut() {
+            (entry.process.child.iter_mut()).for_each(|child| child.send_logins(&present));
+        }
     }
 
     fn is_copying(&self) -> bool {
@@ -376,11 +393,15 @@ impl NodeForks {
         if matches!(state.supervisor, Supervisor::Stopped) {
             return true;
         }
-        let handover = self.handover(&state, entry);
+        let (mut handover, is_past) = (self.handover(&state, entry), entry.record.is_past);
         let (config, key) = (state.config.clone(), source.key.clone());
+        let node = source.node.upgrade();
         drop(state);
+        let logins = node.map(|node| inherited::facts_of(&node));
+        handover.logins = (!is_past).then(|| logins.unwrap_or_default());
         let dir = self.folder.of(name);
         let child = Child::start(&config, name, &dir, port, &handover, key.as_ref());
+        handover.logins = None;
         let mut state = self.lock();
         let is_stopped = matches!(state.supervisor, Supervisor::Stopped);
         let Some(entry) = state.forks.get_mut(name).filter(|_| !is_stopped) else {

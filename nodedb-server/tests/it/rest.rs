@@ -49,6 +49,7 @@ fn serve(folder: &Folder, cores: u16, anonymous_role: &str) -> Node {
     let mut settings = Config::default();
     settings.rest.set_schemas("public").expect("a schema");
     settings.rest.anonymous_role = Some(anonymous_role.into());
+    settings.rest.allows_rollback = true;
     let node = open_with(folder, cores, settings);
     let (tables, functions) =
         SCHEMA.split_at(SCHEMA.find("CREATE FUNCTION teapot").expect("a function"));

@@ -6,6 +6,8 @@ use tokio_postgres::{Client, Error, NoTls, SimpleQueryMessage};
 
 use super::{Cluster, ndb, printed, reserve_processor, until};
 use crate::server::{Folder, HANG_MAX, Server, address};
+use crate::users::other_user;
+use crate::users::revoked::{outcome, until_closed};
 
 impl Cluster {
     /// Starts node `node` of the test as a node of `group`. It joins through `other`.
@@ -86,6 +88,92 @@ async fn check(nodes: &[Server], steps: &[(usize, &str, &str, &str)]) {
             *expected,
             "{sql}"
         );
+    }
+}
+
+#[tokio::test]
+async fn logins_end_in_every_group() {
+    let (cluster, mut nodes) = start(2).await;
+    let setup = [
+        "CREATE DATABASE far WITH raft_group = 1",
+        "CREATE USER ada",
+        "CREATE USER bob PASSWORD 'old'",
+    ];
+    for sql in setup {
+        assert_eq!(answer(&nodes[0], "nodedb", sql).await, "");
+    }
+    if other_user::is_root() {
+        // This node relays the client to group 0.
+        other_user::assert_only_root_is_trusted(nodes[1].pg);
+    }
+    let token = answer(
+        &nodes[0],
+        "nodedb",
+        "CREATE TOKEN t FOR ada VALID FOR '1 day'",
+    )
+    .await;
+    let log_in = async |user: &str, password: &str| {
+        let (host, port) = (nodes[1].pg.ip(), nodes[1].pg.port());
+        let config = format!("host={host} port={port} user={user} password={password} dbname=far");
+        let (client, connection) = tokio_postgres::connect(&config, NoTls).await.expect(user);
+        tokio::spawn(connection);
+        client
+    };
+    let by_token = log_in("token", &token).await;
+    assert_eq!(
+        outcome(&by_token, "CREATE TOKEN long VALID FOR '2 days'").await,
+        "42501"
+    );
+    assert_eq!(
+        answer(&nodes[0], "nodedb", "DROP TOKEN t FOR ada").await,
+        ""
+    );
+    until_closed(&by_token).await;
+    let (own, other) = (log_in("bob", "old").await, log_in("bob", "old").await);
+    assert_eq!(outcome(&own, "ALTER ROLE bob PASSWORD 'new'").await, "");
+    until_closed(&other).await;
+    assert_eq!(outcome(&own, "SELECT current_user").await, "bob");
+
+    // With low thresholds, a group is cut off after some seconds.
+    nodes.remove(1).kill();
+    let far = Server::launch(cluster.command(2).env("NODEDB_TEST_THRESHOLDS", "low"));
+    let far = far.expect("the node starts");
+    let admits_ada = async || {
+        let began = Instant::now();
+        loop {
+            match open(&far, "ada", "far").await {
+                Ok(client) => break client,
+                Err(error) => assert!(began.elapsed() < HANG_MAX, "{error:?}"),
+            }
+            // reason: nothing tells a client of this change.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let session = admits_ada().await;
+    nodes.remove(0).kill();
+    until_closed(&session).await;
+    let refusal = open(&far, "ada", "far").await.expect_err("a refusal");
+    assert_eq!(refusal.code().map(|own| own.code()), Some("57P03"));
+    assert_eq!(answer(&far, "far", "SELECT 1").await, "1");
+    let _first = cluster.start(1, None);
+    admits_ada().await;
+}
+
+#[tokio::test]
+async fn a_removal_in_any_group_replaces_the_keys() {
+    let (mut cluster, nodes) = start(2).await;
+    for (group, member) in nodes.iter().enumerate() {
+        let _added = cluster.join_group(group + 3, group, member);
+        let data = cluster.data(group + 1);
+        let status = || printed(&ndb(&["cluster", "status"], &data));
+        let began = Instant::now();
+        while !status().contains("follower") {
+            assert!(began.elapsed() < HANG_MAX, "the node does not vote");
+        }
+        printed(&ndb(&["cluster", "remove", "2"], &data));
+        let token = printed(&ndb(&["cluster", "token"], &cluster.data(1)));
+        assert_ne!(token, cluster.token, "group {group}");
+        cluster.token = token;
     }
 }
 

@@ -190,7 +190,10 @@ async fn new_keys_reach_a_node_that_was_down_and_keep_a_removed_one_out() {
 
     back.kill();
     let member = cluster.data(away % 3 + 1);
-    printed(&ndb(&["cluster", "remove", &away.to_string()], &member));
+    printed(&ndb(
+        &["cluster", "remove", &away.to_string(), "--keep-keys"],
+        &member,
+    ));
     let said = refusal(&mut cluster.command(away));
     assert!(said.contains("was removed from its cluster"), "{said}");
     let kept = printed(&ndb(&["cluster", "token"], &cluster.data(away)));

@@ -97,6 +97,9 @@ async fn every_client_reaches_its_group_and_goes_on_after_a_leader_is_killed() {
         let line = format!("heat,node=n{at} value=1\n");
         let mut points = points.await.expect("it listens");
         points.write_all(line.as_bytes()).await.expect("a point");
+        points.shutdown().await.expect("its end");
+        // The server closes the connection when it has written the point.
+        let _ = tokio::io::AsyncReadExt::read(&mut points, &mut [0]).await;
     }
     let mut redis = resp::Client::connect(&first).await;
     assert_eq!(redis.ask("GET k2").await, resp::text("v"));

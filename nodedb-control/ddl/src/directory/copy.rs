@@ -76,6 +76,7 @@ pub async fn apply(ddl: &DdlContext, copy: &DirectoryCopy, stop: &mut Stop) -> R
         last_group: copy.last_group,
         holds: copy.holds.clone(),
         is_retired: false,
+        is_cut_off: false,
         salt_seed: copy.salt_seed,
     };
     put(ddl, Entry::Head(head)).await

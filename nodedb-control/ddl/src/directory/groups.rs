@@ -201,3 +201,12 @@ pub async fn retire(ddl: &DdlContext, stop: &mut Stop) -> Result<()> {
     head.is_retired = true;
     put(ddl, Entry::Head(head)).await
 }
+
+/// Stores whether this group is cut off from group 0. So its followers and its later leaders know that too.
+pub async fn note_cut_off(ddl: &DdlContext, is_cut_off: bool, stop: &mut Stop) -> Result<()> {
+    let Some(mut head) = lock(ddl, stop).await?.directory().head.clone() else {
+        return Ok(());
+    };
+    head.is_cut_off = is_cut_off;
+    put(ddl, Entry::Head(head)).await
+}

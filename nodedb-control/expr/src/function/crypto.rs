@@ -4,6 +4,7 @@ pub(super) mod armor;
 mod cipher;
 mod password;
 mod pgp;
+mod series;
 
 use hmac::{Hmac, KeyInit, Mac};
 use md5::Md5;
@@ -12,8 +13,8 @@ use sha1::Sha1;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
 use super::{
-    Argument, BYTEA, Function, INT4, Kernel, Returns, TEXT, TEXT_TYPE, TEXTS, arguments, row,
-    wrong_arguments,
+    Argument, BYTEA, Function, INT4, JSONB, Kernel, Returns, TEXT, TEXT_TYPE, TEXTS, arguments,
+    row, wrong_arguments,
 };
 use crate::catalog::Sessions;
 
@@ -119,6 +120,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     sha!("sha256"),
     sha!("sha384"),
     sha!("sha512"),
+    row("prometheus_series_id", &[TEXT, JSONB], DataType::Uuid, series::id, "the id that a remote write gives the series with this metric name and these labels"),
     row("digest", &[TEXT, TEXT], B, digest, DIGEST),
     row("digest", &[BYTEA, TEXT], B, digest, DIGEST),
     row("hmac", &[TEXT, TEXT, TEXT], B, digest, HMAC),

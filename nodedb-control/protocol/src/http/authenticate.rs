@@ -199,7 +199,8 @@ async fn admit(
 ) -> Result<(Admitted, How), Failure> {
     let (node, user) = (&server.node, certified.as_deref());
     let refused = |message, hint: &str| {
-        Err(Failure::new(SqlState::InvalidAuthorization, message).with_hint(hint))
+        let refusal = Failure::new(SqlState::InvalidAuthorization, message).with_hint(hint);
+        Err(login::explained(node, origin, refusal))
     };
     let header = headers.get(header::AUTHORIZATION);
     let (principal, token, how) = match header.map(|header| Credentials::read(header.as_bytes())) {
@@ -207,9 +208,9 @@ async fn admit(
             user: name,
             password,
         })) => {
-            let role =
+            let principal =
                 login::with_password(node, admission, &name, &password, origin, user).await?;
-            (Principal::unrestricted(role), None, How::Password)
+            (principal, None, How::Password)
         }
         Some(Some(Credentials::Token(token))) => {
             let principal = with_token(node, &token, origin, headers).await?;
@@ -225,8 +226,8 @@ async fn admit(
             return Ok((server.sessions.resume(node, headers, origin)?, How::Session));
         }
         None => match login::demand(node, user.unwrap_or(OWNER), origin, user)? {
-            Demand::Nothing(role) => (
-                Principal::unrestricted(role),
+            Demand::Nothing(principal) => (
+                principal,
                 None,
                 user.map_or(How::Nothing, |_| How::Certificate),
             ),

@@ -31,6 +31,7 @@ use super::groups::Proxy;
 use super::rest::escape::Escaping;
 use super::{Origins, forwarded};
 use crate::admission;
+use crate::listener::local_user::LocalUser;
 use crate::listener::round_robin;
 use crate::login;
 use crate::relay::{self, Destination, Upstream};
@@ -125,7 +126,8 @@ impl Listener {
     async fn accept(&mut self) -> (Stream, Eviction) {
         tokio::select! {
             (socket, admission, eviction) = admission::accept(|| self.socket.accept(), &self.node) => {
-                (Stream::accepted(socket, admission), eviction)
+                let user = LocalUser::of(&self.node, &socket);
+                (Stream::accepted(socket, user, admission), eviction)
             }
             Some((mut stream, eviction)) = self.relayed.recv() => {
                 stream.adopt();

@@ -294,8 +294,9 @@ pub(super) async fn log_in(
     let (principal, token) = match tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, read).await {
         Ok(Ok((Credentials::Password { user, password }, _))) => {
             let certified = certified.as_deref();
-            let role = login::with_password(node, &admission, &user, &password, origin, certified);
-            (role.await.map(Principal::unrestricted), None)
+            let principal =
+                login::with_password(node, &admission, &user, &password, origin, certified);
+            (principal.await, None)
         }
         Ok(Ok((Credentials::Token { token }, _))) => {
             let principal = super::authenticate::with_token(node, &token, origin, &headers).await;

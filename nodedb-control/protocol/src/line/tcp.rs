@@ -13,17 +13,16 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::log::Author;
-use nodedb_bridge::budget::share::Claimant;
 use nodedb_control::session::Session;
 use nodedb_control::worker::pool::{self, Purpose};
 use nodedb_transaction::node::activity::{Origin, Protocol};
+use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::node::{Node, Worker};
-use nodedb_types::role::{OWNER, Role};
+use nodedb_types::role::OWNER;
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::AsyncReadExt;
 
@@ -56,17 +55,23 @@ pub fn serve(stream: Stream, worker: Rc<Worker>) -> LocalBoxFuture<'static, ()> 
         let logged_in = node
             .shutdown
             .unless_begun(log_in(node, &mut incoming), || true);
-        let (origin, role) = match logged_in.await {
+        let (origin, principal) = match logged_in.await {
             Some(Ok(Some(login))) => login,
             Some(Err(failure)) => return log_refusal(client, &failure),
             Some(Ok(None)) | None => return,
         };
         let Incoming { stream, bytes } = incoming;
-        let purpose = Purpose::of(Claimant::of_role(&role));
+        let purpose = Purpose::of(principal.claimant());
         let serve = move |stream: Stream, worker: Rc<Worker>| -> LocalBoxFuture<'static, ()> {
             Box::pin(async move {
                 let idle = Cell::new(true);
-                let served = run(Incoming { stream, bytes }, &worker, origin, &role, &idle);
+                let served = run(
+                    Incoming { stream, bytes },
+                    &worker,
+                    origin,
+                    &principal,
+                    &idle,
+                );
                 let served = worker.node.shutdown.unless_begun(served, || idle.get());
                 if let Some(Err(failure)) = served.await {
                     log_refusal(client, &failure);
@@ -129,7 +134,7 @@ impl Incoming {
 }
 
 /// Opens the connection and authenticates its client. Returns `None` if this node has nothing more to do for it.
-async fn log_in(node: &Node, incoming: &mut Incoming) -> Result<Option<(Origin, Arc<Role>)>> {
+async fn log_in(node: &Node, incoming: &mut Incoming) -> Result<Option<(Origin, Principal)>> {
     let tls = node.shared().tls.get();
     // Why a handshake has failed is logged there.
     if incoming.stream.open(tls, Protocol::Points).await.is_err() {
@@ -140,19 +145,19 @@ async fn log_in(node: &Node, incoming: &mut Incoming) -> Result<Option<(Origin, 
     }
     let origin = incoming.stream.origin(node, Protocol::Points);
     login::check_encrypted(origin)?;
-    let role = known(node, incoming, origin).await?;
-    incoming.stream.admission.log_in(node, &role)?;
-    Ok(Some((origin, role)))
+    let principal = known(node, incoming, origin).await?;
+    incoming.stream.admission.log_in(node, &principal.role)?;
+    Ok(Some((origin, principal)))
 }
 
 async fn run(
     mut incoming: Incoming,
     worker: &Rc<Worker>,
     origin: Origin,
-    role: &Arc<Role>,
+    principal: &Principal,
     idle: &Cell<bool>,
 ) -> Result<()> {
-    let mut session = Session::new(worker, origin, role, [], Vec::new())?;
+    let mut session = Session::open(worker, origin, principal, [], Vec::new())?;
     let target = Target::new("", Precision::NANOSECONDS);
     // Whether there are lines to write.
     let (mut is_open, mut is_due) = (true, !incoming.bytes.is_empty());
@@ -198,14 +203,14 @@ async fn run(
 }
 
 /// Finds out as which role a client writes.
-async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<Arc<Role>> {
+async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<Principal> {
     let certified = incoming.stream.certified();
     let certified = certified.as_deref();
     let demand = || login::demand(node, certified.unwrap_or(OWNER), origin, certified);
     let line = match &demand()? {
         // It may have nothing to write for a long time.
-        Demand::Nothing(role) => {
-            incoming.stream.admission.log_in(node, role)?;
+        Demand::Nothing(principal) => {
+            incoming.stream.admission.log_in(node, &principal.role)?;
             incoming.first_line().await?
         }
         // reason: a client that does not say who it is holds a connection.
@@ -217,12 +222,13 @@ async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<A
     let Some(line) = line else {
         // The role may have changed during the wait.
         return match demand()? {
-            Demand::Nothing(role) => Ok(role),
-            Demand::Password(_) => Err(Failure::new(
-                SqlState::InvalidAuthorization,
-                "authentication required",
-            )
-            .with_hint("The first line must be \"Authorization: Token …\".")),
+            Demand::Nothing(principal) => Ok(principal),
+            Demand::Password(_) => {
+                let refusal =
+                    Failure::new(SqlState::InvalidAuthorization, "authentication required")
+                        .with_hint("The first line must be \"Authorization: Token …\".");
+                Err(login::explained(node, origin, refusal))
+            }
         };
     };
     match Credentials::read(line[LOGIN.len()..].trim_ascii()) {
@@ -234,7 +240,7 @@ async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<A
             own if own.is_restricted() => {
                 Err(nodedb_query::restricted::refused("the line protocol"))
             }
-            own => Ok(own.role),
+            own => Ok(own),
         },
         None => Err(Failure::new(
             SqlState::InvalidAuthorization,

@@ -32,6 +32,9 @@ pub(crate) struct Introduction {
     /// Whether the client has connected to a Unix socket. Older releases do not send this field and the following ones.
     #[serde(default)]
     pub is_unix: bool,
+    /// Whether the client is not known to be root, or the user of the operating system that runs the first node.
+    #[serde(default)]
+    pub is_other_user: bool,
     /// The first node's trusted proxies and host names.
     #[serde(default)]
     pub proxies: Proxies,

@@ -15,7 +15,7 @@ use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::object::AuthProvider;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::now_us;
-use nodedb_transaction::node::principal::{Basis, Principal, Restricted};
+use nodedb_transaction::node::principal::{Basis, Credential, Principal, Restricted};
 use nodedb_types::limits::{JWT_BYTES_MAX, SUBJECT_BYTES_MAX};
 use nodedb_types::role::{Right, Role, Subject};
 use nodedb_types::{DatabaseId, Failure, Result, SqlState, budget, json, untrusted_json};
@@ -81,6 +81,7 @@ impl Payload {
         };
         Principal {
             role,
+            credential: Credential::EndUser,
             restricted: Some(Arc::new(terms)),
         }
     }

@@ -1,9 +1,9 @@
 //! Authentication, shared by all protocols.
 //!
-//! While the superuser has no password, local clients are trusted. A client that names a role without a password gets
-//! that role, and one that gives an unknown name gets the superuser. Once the superuser has a password, every client
-//! needs a role's password or a certificate ([`crate::client_certificate`]). An unknown user is asked for a password too,
-//! so clients cannot probe for names.
+//! While the superuser has no password, the local clients of root and of the server's own user of the operating system are
+//! trusted ([`super::local_user`]). One that names a role without a password gets that role, and one that gives an unknown
+//! name gets the superuser. Every other client needs a role's password or a certificate ([`crate::client_certificate`]).
+//! An unknown user is asked for a password too, so clients cannot probe for names.
 //!
 //! After failed logins, all answers to that address or IPv6 network are delayed. The delay grows with each failure.
 //! The Unix socket counts as an address of its own. A client with the right password is not evicted during the delay (B2).
@@ -30,7 +30,7 @@ use nodedb_sql::parse::without_secrets;
 use nodedb_sql::sql;
 use nodedb_transaction::execute::bulk;
 use nodedb_transaction::node::activity::{Origin, Protocol, Via, now_us};
-use nodedb_transaction::node::principal::{Basis, Principal, Restricted};
+use nodedb_transaction::node::principal::{Basis, Credential, Principal, Restricted};
 use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::random::random;
 use nodedb_types::limits::PASSWORD_CHECKS_MAX;
@@ -94,7 +94,7 @@ struct Failed {
 /// The authentication that is required of a client: none, or a password.
 #[expect(clippy::large_enum_variant, reason = "there is one for each login")]
 pub enum Demand {
-    Nothing(Arc<Role>),
+    Nothing(Principal),
     Password(Asked),
 }
 
@@ -282,19 +282,18 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
     let catalog = node.catalogs.shared();
     check_encrypted(origin)?;
     let owner = catalog.owner();
-    let is_open = is_local(origin) && trusts_local_clients(node);
+    let is_open = is_local(origin) && !origin.is_other_user && trusts_local_clients(node);
     let (found, password) = node.shared().logins.find(node, user).unzip();
     let now = now_us(&node.clock);
     let is_valid = |role: &Arc<Role>| role.valid_until.is_none_or(|until| now < until);
     if certified == Some(user)
         && let Some(role) = found.clone().filter(is_valid)
     {
-        return check(&role).map(|()| Demand::Nothing(role));
+        return admit(node, Credential::Certificate, role).map(Demand::Nothing);
     }
     let password = password.flatten();
     if is_open && password.is_none() {
-        let role = found.unwrap_or(owner);
-        return check(&role).map(|()| Demand::Nothing(role));
+        return admit(node, Credential::LocalUser, found.unwrap_or(owner)).map(Demand::Nothing);
     }
     // The same after a restart and in each Raft group, as a user's own is.
     let shared = (catalog.directory().head.as_ref()).and_then(|head| head.salt_seed);
@@ -310,6 +309,23 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
             None => Verifier::of_nobody(&seed),
         },
     }))
+}
+
+/// Returns the principal of a client that has shown `credential`. Fails unless its role may log in with that.
+fn admit(node: &Node, credential: Credential, role: Arc<Role>) -> Result<Principal> {
+    check(&role)?;
+    let principal = Principal::proved_by(credential, role);
+    principal.check(node).map(|()| principal)
+}
+
+/// Explains a refusal to a local client that only its user of the operating system keeps out.
+pub(crate) fn explained(node: &Node, origin: Origin, refusal: Failure) -> Failure {
+    if !(origin.is_other_user && is_local(origin) && trusts_local_clients(node)) {
+        return refusal;
+    }
+    refusal.with_detail(
+        "A server without a password admits only root and the user of the operating system that runs it.",
+    )
 }
 
 /// Fails with 28000 when the role is no user.
@@ -331,14 +347,14 @@ impl Asked {
         Exchange::begin(first, self.verifier.clone(), random()?, certificate)
     }
 
-    /// Completes a password authentication. Returns the role if the client has proved its password (`is_right`), and
+    /// Completes a password authentication. Returns the principal if the client has proved its password (`is_right`), and
     /// otherwise fails with 28P01. `admission` is that of the client's connection.
     pub async fn shown(
         self,
         node: &Node,
         admission: &Admission,
         is_right: bool,
-    ) -> Result<Arc<Role>> {
+    ) -> Result<Principal> {
         let delay = delay_of(node, self.origin);
         if !delay.is_zero() {
             if let Some(role) = self
@@ -355,15 +371,14 @@ impl Asked {
         self.judged(node, is_right)
     }
 
-    fn judged(self, node: &Node, is_right: bool) -> Result<Arc<Role>> {
+    fn judged(self, node: &Node, is_right: bool) -> Result<Principal> {
         if let Some(role) = self.role.filter(|_| is_right) {
-            return check(&role).map(|()| role);
+            return admit(node, Credential::password_of(&role), role);
         }
         note_failure(node, self.origin, &self.user);
-        Err(Failure::new(
-            SqlState::InvalidPassword,
-            format!("password authentication failed for user \"{}\"", self.user),
-        ))
+        let message = format!("password authentication failed for user \"{}\"", self.user);
+        let refusal = Failure::new(SqlState::InvalidPassword, message);
+        Err(explained(node, self.origin, refusal))
     }
 }
 
@@ -393,7 +408,7 @@ fn note_failure(node: &Node, origin: Origin, user: &str) {
     author.logs(|| tracing::warn!(user, client, protocol, "a login has failed"));
 }
 
-/// Authenticates a client by its plaintext password, and returns its role. HTTP clients log in this way on each
+/// Authenticates a client by its plaintext password, and returns its principal. HTTP clients log in this way on each
 /// request.
 pub async fn with_password(
     node: &Node,
@@ -402,9 +417,9 @@ pub async fn with_password(
     password: &str,
     origin: Origin,
     certified: Option<&str>,
-) -> Result<Arc<Role>> {
+) -> Result<Principal> {
     let asked = match demand(node, user, origin, certified)? {
-        Demand::Nothing(role) => return Ok(role),
+        Demand::Nothing(principal) => return Ok(principal),
         Demand::Password(asked) => asked,
     };
     let both = format!("{}:{user}{password}", user.len());
@@ -522,6 +537,7 @@ pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Prin
         });
         let principal = Principal {
             role: role.clone(),
+            credential: Credential::Token(hash),
             restricted,
         };
         return principal.check(node).map(|()| principal);
@@ -649,7 +665,7 @@ impl Admitted {
                 self.origin,
                 self.certified.as_deref(),
             )? {
-                Demand::Nothing(role) => Some(role),
+                Demand::Nothing(principal) => Some(principal.role),
                 Demand::Password(asked) => {
                     asked.role.filter(|role| fingerprint(role) == self.password)
                 }

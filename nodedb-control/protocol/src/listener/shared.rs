@@ -52,6 +52,8 @@ pub(crate) struct SampleCounts {
     pub exemplars: AtomicU64,
     pub invalid_labels: AtomicU64,
     pub invalid_timestamps: AtomicU64,
+    pub expired: AtomicU64,
+    pub conflicts: AtomicU64,
     /// Requests, not samples.
     pub refused_writes: AtomicU64,
 }

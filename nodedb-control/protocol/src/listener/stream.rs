@@ -30,6 +30,7 @@ use tokio_rustls::rustls::{CipherSuite, ProtocolVersion};
 use tokio_rustls::server::TlsStream;
 
 use super::introduction::Introduction;
+use super::local_user::LocalUser;
 use crate::admission::Admission;
 use crate::client_certificate::common_name;
 use crate::proxies::Proxies;
@@ -55,6 +56,7 @@ pub struct Stream {
     stalled: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The address of a TCP client. It is read once, because a socket that was reset no longer has it.
     peer: Option<SocketAddr>,
+    user: LocalUser,
     pub admission: Admission,
 }
 
@@ -106,15 +108,17 @@ impl Stream {
             has_read: false,
             stalled: None,
             peer: None,
+            user: LocalUser::Other,
             admission: Admission::default(),
         }
     }
 
-    pub(crate) fn accepted(socket: TcpStream, admission: Admission) -> Stream {
+    pub(crate) fn accepted(socket: TcpStream, user: LocalUser, admission: Admission) -> Stream {
         // Small answers must not wait for one another.
         let _ = socket.set_nodelay(true);
         Stream {
             admission,
+            user,
             peer: socket.peer_addr().ok(),
             ..Stream::over(Transport::Plain(socket))
         }
@@ -123,6 +127,7 @@ impl Stream {
     pub(crate) fn unix(socket: UnixStream, port: u16, admission: Admission) -> Stream {
         Stream {
             admission,
+            user: LocalUser::with_id(socket.peer_cred().ok().map(|own| own.uid())),
             ..Stream::over(Transport::Unix(socket, port))
         }
     }
@@ -176,6 +181,7 @@ impl Stream {
             certified: self.certified(),
             certificate_hash: self.certificate_hash().map(<[u8]>::to_vec),
             is_unix: self.is_unix(),
+            is_other_user: self.is_other_user(),
             proxies: Proxies::clone(&self.proxies(node)),
             hops: hops.saturating_add(1),
             accepts_follower: false,
@@ -222,6 +228,12 @@ impl Stream {
             || self.introduction().is_some_and(|known| known.is_unix)
     }
 
+    /// See [`Origin::is_other_user`]. For a relayed client, the node that has accepted its connection decides.
+    fn is_other_user(&self) -> bool {
+        self.introduction()
+            .map_or(self.user == LocalUser::Other, |known| known.is_other_user)
+    }
+
     /// The trusted proxies and host names of the node that the client has connected to.
     pub(crate) fn proxies(&self, node: &Node) -> Arc<Proxies> {
         match self.introduction() {
@@ -248,6 +260,7 @@ impl Stream {
             server: self.server(),
             encryption: self.encryption(),
             via,
+            is_other_user: self.is_other_user(),
         }
     }
 

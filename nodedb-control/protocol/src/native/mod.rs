@@ -380,9 +380,9 @@ impl Connection {
             return Ok(principal);
         }
         let asked = match demand(&begun.user).map_err(End::Broken)? {
-            Demand::Nothing(role) => {
+            Demand::Nothing(principal) => {
                 self.challenge(&done(String::new())).await?;
-                return Ok(Principal::unrestricted(role));
+                return Ok(principal);
             }
             Demand::Password(asked) => asked,
         };
@@ -394,10 +394,10 @@ impl Connection {
         self.challenge(&challenge).await?;
         let answer = exchange.finish(&login_frame(read).await?.proof);
         let answer = answer.map_err(End::Broken)?;
-        let role = asked.shown(node, &self.admission, answer.is_some()).await;
-        let role = role.map_err(End::Broken)?;
+        let principal = asked.shown(node, &self.admission, answer.is_some()).await;
+        let principal = principal.map_err(End::Broken)?;
         self.challenge(&done(answer.unwrap_or_default())).await?;
-        Ok(Principal::unrestricted(role))
+        Ok(principal)
     }
 
     async fn challenge(&mut self, challenge: &Challenge) -> Result<(), End> {

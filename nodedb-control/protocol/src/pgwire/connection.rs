@@ -410,7 +410,7 @@ async fn authenticate(
     let certified = socket.stream.certified();
     let demand = login::demand(&worker.node, user, origin, certified.as_deref());
     let asked = match demand.map_err(End::Broken)? {
-        Demand::Nothing(role) => return Ok(Principal::unrestricted(role)),
+        Demand::Nothing(principal) => return Ok(principal),
         Demand::Password(asked) => asked,
     };
     let certificate = socket.stream.certificate_hash().map(<[u8]>::to_vec);
@@ -436,11 +436,11 @@ async fn authenticate(
     let answer = frame::said(&last).and_then(|last| exchange.finish(&last));
     let answer = answer.map_err(End::Broken)?;
     let admission = &socket.stream.admission;
-    let role = asked.shown(&worker.node, admission, answer.is_some()).await;
-    let role = role.map_err(End::Broken)?;
+    let principal = asked.shown(&worker.node, admission, answer.is_some()).await;
+    let principal = principal.map_err(End::Broken)?;
     let answer = answer.unwrap_or_default();
     reply::authentication(&mut socket.out, &Authentication::Final(&answer));
-    Ok(Principal::unrestricted(role))
+    Ok(principal)
 }
 
 /// Checks what the client connects to, and opens the session.

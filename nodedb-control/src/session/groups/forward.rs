@@ -6,8 +6,10 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use nodedb_query::settings::{SESSION_USER, Settings};
+use nodedb_sql::name::fold;
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::comment::Subject;
 use nodedb_sql::statement::database::{Action, DatabaseStatement, StoredSetting};
@@ -17,12 +19,12 @@ use nodedb_sql::statement::object::ObjectStatement;
 use nodedb_sql::statement::role::RoleStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_transaction::node::Worker;
-use nodedb_transaction::node::activity::{Origin, Protocol};
+use nodedb_transaction::node::activity::{Activity, Origin, Protocol};
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::node::groups::messages::{Forwarded, Report};
 use nodedb_transaction::node::groups::{Answer, Message};
-use nodedb_transaction::node::principal::Principal;
-use nodedb_types::role::Right;
+use nodedb_transaction::node::principal::{Credential, Principal};
+use nodedb_types::role::{Right, Role};
 use nodedb_types::{DatabaseId, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::dropped_role;
@@ -100,24 +102,53 @@ pub(in crate::session) fn settings(
         .collect()
 }
 
+/// Whether a statement sets the password of `login`. `roles` are those of [`Forwarded`].
+fn sets_password(statement: &Statement, login: &Role, roles: [u32; 3]) -> bool {
+    let Statement::Schema(statement) = statement else {
+        return false;
+    };
+    let SchemaStatement::Role(RoleStatement::Alter { name, options }) = &**statement else {
+        return false;
+    };
+    let is_own = match fold(name).as_deref() {
+        Ok("session_user") if name.quote_style.is_none() => roles[1] == login.id.0,
+        Ok("current_user" | "current_role") if name.quote_style.is_none() => roles[2] == login.id.0,
+        folded => folded.is_ok_and(|own| *own == *login.name),
+    };
+    is_own && options.password.is_some()
+}
+
 /// Runs a statement in group 0. Returns its notices, and the token if it has created one. Fails with 57P03 if group 0 does
 /// not answer, and with 40003 if the outcome is unknown.
 pub(in crate::session) async fn send(
     worker: &Worker,
-    statement: Forwarded,
+    session: &Activity,
+    forwarded: Forwarded,
+    statement: &Statement,
     deadline: &Deadline,
 ) -> Result<(Vec<Failure>, Option<String>)> {
-    let message = Message::Statement(Box::new(statement));
+    let own_role = || worker.node.catalogs.shared().role_by_id(session.role);
+    let before = own_role().filter(|own| sets_password(statement, own, forwarded.roles));
+    // This group gets the change before the session gets the answer.
+    if session.credential.can_expire()
+        && (before.is_some() || matches!(statement, Statement::AccessToken(_)))
+    {
+        session.has_grace.store(true, Ordering::Relaxed);
+    }
+    let message = Message::Statement(Box::new(forwarded));
     let answer = deadline.guard(worker.node.ask(0, &message)).await;
     let answer = answer.map_err(|why| {
         let message = "the statement was interrupted, and may have taken effect in group 0";
         Failure::new(SqlState::StatementCompletionUnknown, message).with_detail(why.message())
     });
     match answer?? {
-        Answer::Ran { notices, token } => Ok((
-            notices.into_iter().map(Report::into_failure).collect(),
-            token,
-        )),
+        Answer::Ran { notices, token } => {
+            if let Some((before, after)) = before.zip(own_role()) {
+                session.credential.change_password(&before, &after);
+            }
+            let notices = notices.into_iter().map(Report::into_failure);
+            Ok((notices.collect(), token))
+        }
         other => Err(other.unexpected()),
     }
 }
@@ -141,7 +172,8 @@ fn open(worker: &Rc<Worker>, of: &Forwarded) -> Result<Session> {
         client: of.client,
         ..Origin::default()
     };
-    let principal = Principal::unrestricted(login);
+    let credential = of.token.map_or(Credential::Internal, Credential::Token);
+    let principal = Principal::proved_by(credential, login);
     let session = Session::start(&worker, origin, &principal, None, settings, Vec::new())?;
     // The other group may not have the change yet. The session is registered, so a later one ends it.
     let now = worker
@@ -156,6 +188,7 @@ fn open(worker: &Rc<Worker>, of: &Forwarded) -> Result<Session> {
         );
         return Err(Failure::new(SqlState::InvalidAuthorization, message));
     }
+    principal.check(&worker.node)?;
     if [session.login.id, session.info.role] == [user.id, current.id] {
         Ok(session)
     } else {

@@ -20,7 +20,7 @@ use nodedb_transaction::node::groups::messages::{DirectoryCopy, Row};
 use nodedb_transaction::node::groups::{Answer, Message, Route, no_answer, versions};
 use nodedb_transaction::node::{Node, Worker, monitor};
 use nodedb_transaction::persist::{self, directory::pass_ids};
-use nodedb_types::{CommitTs, Failure, Result, RoleId};
+use nodedb_types::{CommitTs, Failure, Result, RoleId, threshold};
 
 use super::{TAG, change, change_as};
 
@@ -32,6 +32,8 @@ const RECOVERY_WAIT: Duration = Duration::from_secs(30);
 const IDS_SKIPPED: u32 = 10_000;
 /// The numbers of groups that a recovered group 0 skips, for the same reason.
 const GROUPS_SKIPPED: GroupId = 100;
+/// How long a group goes on with a copy that group 0 has not confirmed. It then admits only superusers.
+const UNCONFIRMED_MAX: Duration = Duration::from_secs(5 * 60);
 /// How often a waiting run looks whether the node stops.
 const STOP_POLL_NS: u64 = 100_000_000;
 
@@ -42,6 +44,8 @@ pub struct DirectoryUpkeep {
     problem: Option<String>,
     is_cut_off: bool,
     first_run: Option<Instant>,
+    /// When this leader last knew that its copy was current.
+    confirmed: Option<Instant>,
 }
 
 /// The job that deletes the contents of databases which group 0 has dropped.
@@ -116,6 +120,11 @@ impl DirectoryUpkeep {
         loop {
             let head = node.catalogs.shared().directory().head.clone();
             let head = head.filter(|_| node.has_directory());
+            let most = threshold(UNCONFIRMED_MAX, Duration::from_secs(5));
+            if (self.confirmed.or(self.first_run)).is_some_and(|at| at.elapsed() > most) {
+                // A failure is repeated in the next round, and must not keep this one from polling.
+                let _ = store_cut_off(worker, true).await;
+            }
             monitor::collect_cores(worker).await?;
             let mut health = node.own_health(head.map_or(0, |head| head.version));
             health.problem = self.problem.clone().or(health.problem);
@@ -139,6 +148,8 @@ impl DirectoryUpkeep {
                 self.problem = applied.as_ref().err().map(|own| problem(own.message()));
                 applied?;
             }
+            self.confirmed = Some(Instant::now());
+            store_cut_off(worker, false).await?;
         }
     }
 
@@ -151,6 +162,23 @@ impl DirectoryUpkeep {
             );
         }
     }
+}
+
+/// Makes the group admit only superusers, or all roles again.
+async fn store_cut_off(worker: &Rc<Worker>, is_cut_off: bool) -> Result<()> {
+    let node = &worker.node;
+    let stored = (node.catalogs.shared().directory().head.as_ref()).map(|own| own.is_cut_off);
+    if stored != Some(!is_cut_off) || !node.has_directory() {
+        return Ok(());
+    }
+    let task =
+        move |ddl, mut stop| async move { groups::note_cut_off(&ddl, is_cut_off, &mut stop).await };
+    change(worker, TAG, task).await?;
+    if is_cut_off {
+        node.sessions.end_revoked(&node.catalogs.shared());
+        tracing::warn!("this group admits only superusers until it reaches group 0 again");
+    }
+    Ok(())
 }
 
 async fn apply(worker: &Rc<Worker>, mut new: DirectoryCopy) -> Result<()> {

@@ -197,6 +197,11 @@ async fn dispatch_in_group_zero(
             tracing::info!(group, "a group was removed");
             Ok(Answer::Done)
         }
+        (Message::RotateKeys, _) => {
+            let cluster = node.cluster().ok_or_else(|| unknown(0))?;
+            let (_, waiting) = cluster.raft.rotate_keys().await?;
+            Ok(Answer::Lines(waiting))
+        }
         (
             Message::Join {
                 group,

@@ -39,7 +39,7 @@ use super::restricted::{Restricted, check_may_call, domain_owner};
 use crate::session::compute::Planner;
 use crate::session::execution::{Execution, Tag};
 use crate::session::writable_cte::{self, Planned};
-use crate::session::{Session, policy_changes, utility, written_again};
+use crate::session::{Session, end_user, policy_changes, utility, written_again};
 
 pub(in crate::session) async fn run_calling(
     session: &mut Session,
@@ -131,6 +131,8 @@ async fn run_to_end(
         transaction.ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
     session.check_filled(bound)?;
     session.assign_id_for(bound);
+    end_user::note_writes(session, bound);
+    let commits = session.commits.count();
     let _tables = transaction.use_tables(bound.schema_versions().iter().map(|(id, _)| *id));
     let sequences = session.sequence_calls(bound, false);
     let locking = sequences.as_ref().filter(|_| bound.takes_locks());
@@ -150,6 +152,10 @@ async fn run_to_end(
             sequences.as_ref(),
         )
         .await;
+        // A call that has committed by itself must not run again.
+        if session.commits.count() > commits {
+            break done.map_err(Failure::without_retry);
+        }
         let has_waited = match locking.filter(|_| done.is_err()) {
             Some(calls) => Box::pin(calls.locks.wait(&context)).await?,
             None => false,

@@ -12,6 +12,7 @@
 //! | [`restricted`] | calls by schema changes, loads and jobs, which may only read |
 //! | [`isolated`] | calls that run as another role than the session's current one |
 //! | [`unchecked`] | the snapshot of calls while a restricted statement has rows that can still be refused |
+//! | [`trusted_writes`] | the calls of a restricted session that commit by themselves |
 //! | [`definition`] | the session's part of `CREATE FUNCTION` |
 
 mod aggregate;
@@ -24,12 +25,14 @@ mod merged_reranks;
 pub(super) mod model_calls;
 mod restricted;
 mod sql;
+pub(super) mod trusted_writes;
 mod unchecked;
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::routine::{CallOrigin, Declared, Internal, Language, Routine};
@@ -44,6 +47,7 @@ use nodedb_types::datatype::table::refcursor::REFCURSOR;
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
 use super::plpgsql::call::run_plpgsql;
+use super::transaction::Separate;
 use super::{Session, services};
 use isolated::Isolated;
 use sql::run_sql;
@@ -66,6 +70,44 @@ impl Session {
         may_commit: bool,
     ) -> impl Future<Output = Result<Returned>> {
         self.invoke_with(call, deadline, calling_command, may_commit, None)
+    }
+
+    /// Whether a call must commit before its caller gets the result ([`trusted_writes`]).
+    fn must_commit(&self, call: &Invocation) -> Result<bool> {
+        let routine = &call.callee.routine;
+        if !self.principal().is_restricted()
+            || self.block.is_separate
+            || !routine.is_volatile()
+            || routine.attributes.aggregate.is_some()
+            || trusted_writes::is_of_rule(call)
+            || self.inner.is_in_rule()
+        {
+            return Ok(false);
+        }
+        let is_trusted = super::end_user::is_in_trusted_code(self);
+        (self.inner.trusted_writes).may_write(&self.catalog(), routine, is_trusted)
+    }
+
+    /// Runs a call in a transaction of its own. Fails with 25006 or 25001 if the session's transaction does not allow that.
+    fn invoke_separately<'a>(
+        &'a mut self,
+        call: Invocation,
+        deadline: &'a Deadline,
+        may_commit: bool,
+    ) -> LocalBoxFuture<'a, Result<Returned>> {
+        Box::pin(async move {
+            let routine = &call.callee.routine;
+            self.check_writable(&routine.signature())?;
+            if self.block.has_written.get() {
+                return Err(trusted_writes::after_writes(routine));
+            }
+            let separate = Separate::begin(self);
+            let returned = separate.session.invoke(call, deadline, None, may_commit);
+            let returned = returned.await?;
+            // The deferred checks must not read as a stable routine around this call does.
+            let _nested = separate.session.enter_routine(deadline, None)?;
+            separate.commit(deadline).await.map(|()| returned)
+        })
     }
 
     /// Like [`Session::invoke`]. `written` are the rows of the calling statement that can still be refused.
@@ -98,6 +140,9 @@ impl Session {
             let message = "trigger functions can only be called as triggers";
             return Err(Failure::new(SqlState::FeatureNotSupported, message));
         }
+        if self.must_commit(&call)? {
+            return self.invoke_separately(call, deadline, may_commit).await;
+        }
         let table = call.trigger.as_ref().map(|data| &data.table.name);
         let isolated = Isolated::enter(self, call.role, table, Some(&routine.name))?;
         let session = &mut *isolated.session;
@@ -116,6 +161,9 @@ impl Session {
         let _nested =
             session.enter_routine(deadline, calling_command.clone().filter(|_| is_stable))?;
         session.inner.hide_rows(hidden);
+        if trusted_writes::is_of_rule(&call) {
+            session.inner.mark_rule();
+        }
         session.pace(deadline).await?;
         if let Some(trigger) = &call.trigger {
             session.inner.mark_trigger(trigger.depth);

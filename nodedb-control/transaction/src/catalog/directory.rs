@@ -118,6 +118,9 @@ pub struct Head {
     /// Whether this generation of the group has learned that it was removed or replaced.
     #[serde(default)]
     pub is_retired: bool,
+    /// Whether the group has not heard from group 0 for so long that it admits only superusers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cut_off: bool,
     /// A secret from which all groups derive the same salt for an unknown user. Different salts would show that it is unknown.
     pub salt_seed: Option<u64>,
 }

@@ -6,6 +6,7 @@ mod log;
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::budget::log::Author;
@@ -26,7 +27,7 @@ use nodedb_sql::parse::without_secrets;
 use super::Worker;
 use super::listed::Listed;
 use super::monitor::Monitor;
-use super::principal::PrincipalId;
+use super::principal::{Credential, PrincipalId};
 use super::statistics::DatabaseCounters;
 pub use log::ASKED;
 use log::Log;
@@ -68,6 +69,9 @@ pub struct Origin {
     /// The database that the client asked to connect to. `None` means the database of the `Worker` that opens the session.
     pub database: Option<DatabaseId>,
     pub via: Via,
+    /// Whether the client is not known to be root, or the user of the operating system that runs the server. Such a client
+    /// always needs credentials.
+    pub is_other_user: bool,
 }
 
 /// The way by which a client reaches the node.
@@ -134,6 +138,10 @@ pub struct Activity {
     pub origin: Origin,
     /// Whether a client's session ends when its role loses `LOGIN`. That of an end user does not.
     pub needs_login: bool,
+    pub credential: Credential,
+    /// Whether the session outlasts its login for a moment, in which it can run no statement. A restricted session can then
+    /// tell its client why it ends, and one that has changed its own credential can send the answer.
+    pub has_grace: AtomicBool,
     /// The budget of the session's login. `None` for a superuser and for the node's own work.
     pub allowance: Option<Allowance>,
     /// Who pays for the session's lines of the log.
@@ -233,6 +241,8 @@ impl Activity {
             database_name: database.name.clone(),
             origin,
             needs_login: true,
+            credential: Credential::Internal,
+            has_grace: AtomicBool::new(false),
             allowance: None,
             author: Author::of_login(role, Claimant::of_role(role), false),
             restricted: None,

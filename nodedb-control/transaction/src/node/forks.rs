@@ -10,7 +10,7 @@ use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::access::Authority;
-use nodedb_types::{CommitTs, DataType, Failure, Result, RoleId, SqlState, Value};
+use nodedb_types::{CommitTs, DataType, Result, RoleId, Value};
 
 use super::monitor::Monitor;
 use super::virtual_table::{batch_of, columns_of};
@@ -122,19 +122,6 @@ impl Fork {
 /// Returns the forks of a node. One without a process of its own, as in a simulation, has none.
 pub fn list(monitor: &Monitor) -> Vec<Fork> {
     (monitor.host.get()).map_or_else(Vec::new, |host| host.forks().list())
-}
-
-/// Returns the warning for a statement that revokes a login, if the node or the leader of another group has forks.
-pub fn revocation_warning(node: &super::Node) -> Option<Failure> {
-    let has_forks =
-        !list(&node.monitor).is_empty() || node.group_health().iter().any(|own| own.has_forks);
-    has_forks.then(|| {
-        Failure::new(
-            SqlState::Warning,
-            "forks may still accept the earlier login",
-        )
-        .with_hint("Drop or reset the forks.")
-    })
 }
 
 const TEXT: DataType = DataType::Text(None);

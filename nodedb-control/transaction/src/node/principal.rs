@@ -2,6 +2,12 @@
 //!
 //! Listeners open sessions for a [`Principal`], and key what a client owns by its [`PrincipalId`]. A subject exists only inside
 //! [`Restricted`], so no end user can have a session without the allow lists (S4).
+//!
+//! A principal remembers its [`Credential`], and [`Principal::check`] is the one test of whether its login still holds. Each
+//! statement runs it. Sessions that are idle or streaming get it after each change of a role, and twice a second.
+
+mod credential;
+pub mod inherited;
 
 use std::sync::Arc;
 
@@ -13,12 +19,14 @@ use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState};
 
 use super::Node;
 use crate::catalog::object::AuthProvider;
+pub use credential::Credential;
 
 /// An authenticated client.
 #[derive(Clone)]
 pub struct Principal {
     /// The role as it was defined at the login.
     pub role: Arc<Role>,
+    pub credential: Credential,
     pub restricted: Option<Arc<Restricted>>,
 }
 
@@ -56,10 +64,16 @@ pub struct PrincipalId {
 }
 
 impl Principal {
-    /// The principal of a login with all rights of its role.
+    /// The principal of the server's own process, with all rights of its role.
     pub fn unrestricted(role: Arc<Role>) -> Principal {
+        Principal::proved_by(Credential::Internal, role)
+    }
+
+    /// The principal of a client with all rights of its role.
+    pub fn proved_by(credential: Credential, role: Arc<Role>) -> Principal {
         Principal {
             role,
+            credential,
             restricted: None,
         }
     }
@@ -135,18 +149,23 @@ impl Principal {
         time.monotonic_ns().checked_add(left_ns)
     }
 
-    /// Fails with 28000 if a restricted login has expired, or if what it depends on has changed.
+    /// Fails with 28000 if the login has expired or was revoked, and with 57P03 if this node cannot know that.
     pub fn check(&self, node: &Node) -> Result<()> {
-        let Some(own) = &self.restricted else {
-            return Ok(());
-        };
+        if let Some(own) = &self.restricted {
+            self.check_terms(node, own)?;
+        }
+        self.credential.check(node, self.role.id)
+    }
+
+    fn check_terms(&self, node: &Node, own: &Restricted) -> Result<()> {
         let (shared, now_us) = (node.catalogs.shared(), node.clock.time().unix_us());
         let has_basis = |role: &Role| match &own.basis {
             Basis::Token(hash) => role.tokens.iter().any(|token| token.fits(hash, now_us)),
-            Basis::Provider(database, provider) => node
-                .catalogs
-                .get(*database)
-                .is_some_and(|catalog| catalog.load().auth_providers().any(|now| now == provider)),
+            Basis::Provider(database, provider) => {
+                let catalog = node.catalogs.get(*database);
+                catalog.is_some_and(|own| own.load().auth_providers().any(|now| now == provider))
+                    && (node.sessions.inherited).admits_provider(*database, provider, now_us)
+            }
             Basis::Superuser(id) => shared.authority(*id).is_superuser,
             Basis::Login | Basis::Anonymous => true,
         };

@@ -30,6 +30,7 @@ pub struct Registry {
     pub blocking: super::locks::blocking::Blocking,
     pub notifications: Queue,
     pub consumers: Consumers,
+    pub inherited: super::principal::inherited::Inherited,
     pub slots: super::slots::Slots,
     pub subscriptions: super::subscriptions::Subscriptions,
     /// Measurements of how many of the true nearest rows vector searches have found (their recall). Later searches use them
@@ -126,7 +127,7 @@ impl Registry {
         }
     }
 
-    /// Terminates the sessions whose role or database was dropped, and the client sessions whose role may no longer log in.
+    /// Terminates the sessions whose role or database was dropped, and the client sessions whose login no longer holds.
     /// The sessions of background jobs need no `LOGIN`, because they run as the owner of an object.
     pub fn end_revoked(&self, catalog: &Snapshot) {
         self.end_those(|session| {
@@ -137,6 +138,16 @@ impl Registry {
             };
             !has_role || catalog.database_by_id(session.database).is_none()
         });
+        let Some(node) = self.node.get().and_then(std::sync::Weak::upgrade) else {
+            return;
+        };
+        for own in self.activities() {
+            if !own.has_grace.load(Ordering::Relaxed)
+                && let Err(reason) = own.credential.check(&node, own.role)
+            {
+                self.terminate(own.session, reason);
+            }
+        }
     }
 
     /// Terminates a session, and logs the reason. Its client gets `reason` where the protocol allows.

@@ -237,7 +237,7 @@ impl Follower {
         if worker.catalog.version() == self.checked {
             tokio::select! {
                 biased;
-                () = self.session.cancel().terminated() => return Err(shutdown::terminated()),
+                () = self.session.cancel().terminated() => return Err(self.session.cancel().termination()),
                 next = self.rows.next() => piece = next,
                 () = changed => {}
                 () = timeout => {}

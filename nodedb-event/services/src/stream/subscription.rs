@@ -8,7 +8,6 @@ use std::rc::Rc;
 use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_control::session::Session;
 use nodedb_control::session::budget::{self, StatementSlot};
-use nodedb_transaction::shutdown;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{CommitTs, Result};
 
@@ -104,7 +103,7 @@ impl Subscription {
                 );
                 let news = select(changes::news(session, name, since)?, timeout);
                 if let Either::Left(_) = select(terminated, news).await {
-                    return Err(shutdown::terminated());
+                    return Err(session.cancel().termination());
                 }
                 self.state = State::Reading(Changes::open(session, name, Some(since), None).await?);
             }

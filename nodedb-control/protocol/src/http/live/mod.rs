@@ -180,7 +180,7 @@ async fn events(server: &Server, login: Admitted, statement: Text, options: Quer
                 let cancel = session.cancel().clone();
                 tokio::select! {
                     sent = send(&mut session, &login, &statement, &mut begun, &pieces_tx) => sent,
-                    () = cancel.terminated() => Err(terminated()),
+                    () = cancel.terminated() => Err(cancel.termination()),
                 }
             };
             let sent = tokio::select! {

@@ -133,7 +133,7 @@ async fn serve(mut session: Session, login: &Admitted, upgraded: Upgraded) {
     };
     let served = tokio::select! {
         served = served => served,
-        () = cancel.terminated() => Err(terminated()),
+        () = cancel.terminated() => Err(cancel.termination()),
         () = node.shutdown.reached(Stage::Stopping) => Err(terminated()),
     };
     drop(session);

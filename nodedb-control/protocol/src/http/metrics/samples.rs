@@ -28,6 +28,8 @@ pub(super) fn write(out: &mut String, node: &Node) {
         ("exemplar", &counts.exemplars),
         ("labels", &counts.invalid_labels),
         ("timestamp", &counts.invalid_timestamps),
+        ("retention", &counts.expired),
+        ("conflict", &counts.conflicts),
     ] {
         let value = value.load(Ordering::Relaxed);
         line(out, &format!("{name}{{reason=\"{reason}\"}} {value}"));

@@ -2,7 +2,7 @@
 //!
 //! The id of a series is the first 16 bytes of the SHA-256 hash of its labels, with `__name__`. They are hashed in the
 //! byte order of their names, each as name, `00`, value, `00`. Neither can hold that byte. Labels with an empty value do
-//! not count. Ids are stored, so this never changes.
+//! not count. Ids are stored, so this never changes. The SQL function `prometheus_series_id` computes the same.
 //!
 //! So writers need not agree on ids or read them, and an id never comes to mean another series. The hash is cryptographic,
 //! so that a program that chooses its labels cannot take the id of another series.
@@ -43,12 +43,18 @@ pub struct Refused {
     pub first_reason: Option<String>,
     /// Samples whose time is out of range.
     pub timestamps: usize,
+    /// Samples that the table's retention would delete.
+    pub expired: usize,
+    /// Samples whose series has another value at their time.
+    pub conflicts: usize,
 }
 
 /// The parameters of one `INSERT`: an array for each column.
 pub struct Rows {
     pub columns: [Value; 3],
     pub count: usize,
+    /// For samples, the first and the last of their times.
+    pub times_us: [i64; 2],
     bytes: usize,
 }
 
@@ -56,14 +62,15 @@ pub struct Rows {
 pub struct Batch {
     pub series: Vec<Rows>,
     pub samples: Vec<Rows>,
-    /// Samples that were left out because an earlier one has the same series and time.
+    /// Samples that were left out because an earlier one has the same series, time and value.
     pub repeated: usize,
     pub refused: Refused,
 }
 
 impl Batch {
-    /// Decodes a compressed request. Fails with 22P03 if it is malformed, and with 54000 if it exceeds a limit.
-    pub fn decode(body: &[u8], version: Version) -> Result<Batch> {
+    /// Decodes a compressed request. Fails with 22P03 if it is malformed, and with 54000 if it exceeds a limit. Samples from
+    /// before `oldest_us` are refused.
+    pub fn decode(body: &[u8], version: Version, oldest_us: i64) -> Result<Batch> {
         let message = messages::decompress(body, limits::WRITE_BYTES_MAX)?;
         let [series_v1, _, _, symbols, series_v2] = measure(&message)?;
         let (own, other) = match version {
@@ -75,7 +82,10 @@ impl Batch {
             return Err(malformed("its Content-Type names the other version"));
         }
         check(own.count, limits::WRITE_SERIES_MAX, "series in a write")?;
-        let mut collector = Collector::default();
+        let mut collector = Collector {
+            oldest_us,
+            ..Collector::default()
+        };
         match version {
             Version::V1 => {
                 let request: messages::WriteV1 = decode(message)?;
@@ -109,6 +119,7 @@ struct Collector {
     /// The series, the time in microseconds, and the bits of the value.
     samples: Vec<(SeriesId, i64, u64)>,
     refused: Refused,
+    oldest_us: i64,
     announced_samples: usize,
     label_bytes: usize,
 }
@@ -187,6 +198,7 @@ impl Collector {
         let (id, before) = (id_of(&labels), self.samples.len());
         for sample in budget::ticking(samples) {
             match sample.time_ms.checked_mul(1000).map(check_timestamp) {
+                Some(Ok(time_us)) if time_us < self.oldest_us => self.refused.expired += 1,
                 Some(Ok(time_us)) => self.samples.push((id, time_us, sample.bits)),
                 _ => self.refused.timestamps += 1,
             }
@@ -204,13 +216,21 @@ impl Collector {
         let all = self.samples.len();
         // The sort is stable, so the first of equal samples stays.
         self.samples.sort_by_key(|sample| (sample.0, sample.1));
-        self.samples.dedup_by_key(|sample| (sample.0, sample.1));
+        self.samples.dedup_by(|later, first| {
+            let is_repeated = (later.0, later.1) == (first.0, first.1);
+            self.refused.conflicts += usize::from(is_repeated && later.2 != first.2);
+            is_repeated
+        });
         let samples = self.samples.chunks(rows_max).map(|chunk| {
             let rows = chunk.iter().map(|&(id, time_us, bits)| {
                 [Value::TimestampTz(time_us), Value::Uuid(id), value_of(bits)]
             });
             let types = [Element::TimestampTz, Element::Uuid, Element::Float8];
-            Rows::new(types, &Vec::from_iter(rows))
+            let times = || chunk.iter().map(|sample| sample.1);
+            Ok(Rows {
+                times_us: [times().min(), times().max()].map(Option::unwrap_or_default),
+                ..Rows::new(types, &Vec::from_iter(rows))?
+            })
         });
         let samples = samples.collect::<Result<_>>()?;
         let (mut series, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
@@ -227,7 +247,7 @@ impl Collector {
         Ok(Batch {
             series,
             samples,
-            repeated: all - self.samples.len(),
+            repeated: all - self.samples.len() - self.refused.conflicts,
             refused: self.refused,
         })
     }
@@ -239,6 +259,7 @@ impl Rows {
         let arrays = [column(0)?, column(1)?, column(2)?];
         Ok(Rows {
             count: rows.len(),
+            times_us: [0; 2],
             bytes: arrays.iter().map(|array| array.bytes().len()).sum(),
             columns: arrays.map(Value::Array),
         })

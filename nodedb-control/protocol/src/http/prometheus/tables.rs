@@ -3,14 +3,22 @@
 //! All statements run in the client's session, so its privileges, row policies, masks and budgets apply. A user may have
 //! created or changed the tables. Only the names and types of the six columns are required.
 
+use std::sync::Arc;
+
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::Execution;
+use nodedb_ddl::table::partition::aging;
+use nodedb_ddl::table::timeseries;
+use nodedb_expr::function::datetime::add_interval;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::arrow_map::value_at;
 use nodedb_types::name::RelationName;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
+
+use super::batch::Rows;
 
 /// How often the creation of the tables may conflict with other sessions.
 const ATTEMPTS_MAX: usize = 20;
@@ -116,9 +124,11 @@ impl Tables {
             all.push(sql!("CREATE SCHEMA {}", Sql::name(schema)));
         }
         if catalog.collection(&self.series).is_none() {
+            // Without the check, a role could take the id of a series that a row policy keeps it from writing.
             all.extend([
                 sql!(
-                    "CREATE TABLE {} (id uuid PRIMARY KEY, name text NOT NULL, labels jsonb NOT NULL)",
+                    "CREATE TABLE {} (id uuid PRIMARY KEY, name text NOT NULL, labels jsonb NOT NULL, \
+                     CHECK (id = pg_catalog.prometheus_series_id(name, labels)))",
                     series
                 ),
                 sql!("CREATE INDEX ON {} (name)", series),
@@ -130,11 +140,61 @@ impl Tables {
             all.push(sql!(
                 "CREATE TABLE {} (time timestamptz NOT NULL, series uuid NOT NULL, value float8, \
                  PRIMARY KEY (series, time)) WITH (engine = 'timeseries', time_column = 'time', \
-                 period = '1 day', retention = '30 days', shard_by = 'series')",
+                 period = '1 day', shard_by = 'series')",
                 samples
             ));
         }
         all
+    }
+
+    /// The time before which the retention of `samples` deletes rows, in microseconds since 1970.
+    pub fn oldest_kept_us(&self, session: &Session) -> Result<i64> {
+        let catalog = session.catalog();
+        let is_aged_by_time = |table: &&Arc<Collection>| {
+            timeseries::time_column(table).or(aging::time_key(table)) == table.column("time")
+        };
+        let table = catalog.collection(&self.samples).filter(is_aged_by_time);
+        let retention = table.map(|own| timeseries::retention(own)).transpose()?;
+        let oldest = |age| add_interval(session.now_us(), age, -1).ok();
+        Ok(retention.flatten().and_then(oldest).unwrap_or(i64::MIN))
+    }
+
+    /// Counts the samples of an insertion whose series has another value at their time.
+    ///
+    /// A sender needs no `SELECT` privilege, so this reads as the table's owner. The sender learns only the count, and only
+    /// for samples that it may insert.
+    pub async fn count_conflicts(&self, session: &mut Session, samples: &Rows) -> Result<usize> {
+        // Only their texts tell 0 from -0.
+        let statement = sql!(
+            "SELECT pg_catalog.count(*) FROM ROWS FROM \
+             (pg_catalog.unnest($1), pg_catalog.unnest($2), pg_catalog.unnest($3)) AS sent (time, series, value) \
+             JOIN {} AS stored ON stored.series = sent.series AND stored.time = sent.time \
+             WHERE stored.series = ANY ($2) AND stored.time >= $4 AND stored.time <= $5 \
+             AND (stored.value IS DISTINCT FROM sent.value \
+             OR stored.value = 0 AND CAST(stored.value AS text) <> CAST(sent.value AS text))",
+            Sql::relation(&self.samples),
+        );
+        let parameters = [
+            &samples.columns[..],
+            &samples.times_us.map(Value::TimestampTz),
+        ]
+        .concat();
+        let count = async |session: &mut Session| {
+            let batches = session
+                .run_built(&statement, &parameters)
+                .await?
+                .collect()
+                .await?;
+            let row = batches.iter().find(|own| own.num_rows() == 1);
+            match row
+                .map(|own| value_at(own.column(0), 0, &DataType::Int8))
+                .transpose()?
+            {
+                Some(Value::Int8(count)) => Ok(count as usize),
+                _ => Err(Failure::internal("a count without its row")),
+            }
+        };
+        as_owner(session, &self.samples, count).await
     }
 
     /// Inserts the series that are new. The parameters are arrays of ids, names and labels.
@@ -193,30 +253,47 @@ impl Insertion {
         if !session.who().is_superuser {
             return session.run_built(&self.statement, columns).await;
         }
-        session.begin_block(Modes::default())?;
-        let done = self.commit_as_owner(session, columns).await;
-        if done.is_err() {
-            session.roll_back_block().await;
-        }
-        done
+        let insert =
+            async |session: &mut Session| session.run_built(&self.statement, columns).await;
+        as_owner(session, &self.table, insert).await
     }
+}
 
-    async fn commit_as_owner(&self, session: &mut Session, columns: &[Value]) -> Result<Execution> {
-        // The lock keeps the name for this table. The commit runs deferred triggers, so it is the owner's too.
-        let name = Sql::relation(&self.table);
-        let lock = sql!("LOCK TABLE {} IN ROW EXCLUSIVE MODE", name);
-        session.run_built(&lock, &[]).await?;
-        let table = session.catalog().collection(&self.table).cloned();
-        let table = table.ok_or_else(|| {
-            let message = format!("relation \"{}\" does not exist", self.table);
-            Failure::new(SqlState::UndefinedTable, message)
-        })?;
-        let insert = async |session: &mut Session| {
-            let execution = session.run_built(&self.statement, columns).await?;
-            session.commit_block().await.map(|()| execution)
+/// Runs `work` in a transaction of its own, as the owner of a table.
+async fn as_owner<T>(
+    session: &mut Session,
+    name: &RelationName,
+    work: impl AsyncFnOnce(&mut Session) -> Result<T>,
+) -> Result<T> {
+    let missing = || {
+        let message = format!("relation \"{name}\" does not exist");
+        Failure::new(SqlState::UndefinedTable, message)
+    };
+    session.begin_block(Modes::default())?;
+    let done = async {
+        let before = session.catalog().collection(name).cloned();
+        let before = before.ok_or_else(missing)?;
+        // The lock keeps the name for this table. A sender with privileges on columns only could not take it itself.
+        let lock = sql!("LOCK TABLE {} IN ROW EXCLUSIVE MODE", Sql::relation(name));
+        let lock = async |session: &mut Session| session.run_built(&lock, &[]).await;
+        if session.who().is_superuser {
+            lock(session).await?;
+        } else {
+            session.as_owner(&before, lock).await?;
+        }
+        let table = session.catalog().collection(name).cloned();
+        // The commit runs deferred triggers, so it is the owner's too.
+        let commit = async |session: &mut Session| {
+            let done = work(session).await?;
+            session.commit_block().await.map(|()| done)
         };
-        session.as_owner(&table, insert).await
+        session.as_owner(&*table.ok_or_else(missing)?, commit).await
+    };
+    let done = done.await;
+    if done.is_err() {
+        session.roll_back_block().await;
     }
+    done
 }
 
 fn exists(session: &Session, name: &RelationName, columns: &[(&str, DataType)]) -> Result<bool> {

@@ -32,8 +32,9 @@ pub async fn write(
     tables.check_writable(session)?;
     let node = session.worker().node.clone();
     let counts = &node.shared().samples;
-    let decode = move || Batch::decode(&body, version);
-    let batch = offload(session.worker(), &session.deadline(), decode).await?;
+    let oldest_us = tables.oldest_kept_us(session)?;
+    let decode = move || Batch::decode(&body, version, oldest_us);
+    let mut batch = offload(session.worker(), &session.deadline(), decode).await?;
     let mut memory = Counted::new(&node.shared().buffers.of(session.claimant()));
     memory.resize(batch.bytes())?;
     tables.create(session).await?;
@@ -43,10 +44,17 @@ pub async fn write(
     }
     let insertion = tables.insert_samples();
     for rows in &batch.samples {
-        let new = insert(session, &insertion, rows).await?;
-        *stored += rows.count;
+        let new = insert(session, &insertion, rows)
+            .await
+            .map_err(as_lack_of_room)?;
         add(&counts.written, new);
-        add(&counts.duplicates, rows.count.saturating_sub(new));
+        *stored += new;
+        if let skipped @ 1.. = rows.count.saturating_sub(new) {
+            let conflicts = tables.count_conflicts(session, rows).await?.min(skipped);
+            batch.refused.conflicts += conflicts;
+            *stored += skipped - conflicts;
+            add(&counts.duplicates, skipped - conflicts);
+        }
     }
     *stored += batch.repeated;
     add(&counts.duplicates, batch.repeated);
@@ -54,7 +62,22 @@ pub async fn write(
     add(&counts.exemplars, batch.refused.exemplars);
     add(&counts.invalid_labels, batch.refused.labels);
     add(&counts.invalid_timestamps, batch.refused.timestamps);
+    add(&counts.expired, batch.refused.expired);
+    add(&counts.conflicts, batch.refused.conflicts);
     report(&batch.refused, version)
+}
+
+/// All samples have one size, so a limit that stops them is the table's, such as its number of rows. An operator can make
+/// room, and the sender must keep the samples until then.
+fn as_lack_of_room(failure: Failure) -> Failure {
+    if failure.code() != SqlState::ProgramLimitExceeded {
+        return failure;
+    }
+    Failure::new(
+        SqlState::InsufficientResources,
+        failure.message().to_owned(),
+    )
+    .with_hint("Delete old samples, set a retention, or partition the table by time.")
 }
 
 fn add(counter: &AtomicU64, count: usize) {
@@ -95,6 +118,11 @@ fn report(refused: &Refused, version: Version) -> Result<()> {
     let parts = [
         (refused.labels, labels.as_str()),
         (refused.timestamps, "samples with a time out of range"),
+        (refused.expired, "samples that are older than the retention"),
+        (
+            refused.conflicts,
+            "samples whose series has another value at their time",
+        ),
         (refused.histograms, "native histograms (not supported)"),
         (exemplars, "exemplars (not supported)"),
     ];

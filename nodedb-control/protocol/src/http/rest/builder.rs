@@ -13,6 +13,7 @@ use nodedb_types::limits::{
 use nodedb_types::{DataType, Failure, SqlState, Value, budget};
 
 use super::error::{Error, Result};
+use super::nesting::Nesting;
 use super::schema::{Relation, Schema, qualified};
 use super::syntax::{Field, Part};
 
@@ -85,6 +86,8 @@ pub(super) struct Builder<'s> {
     /// The filters, columns and sort keys so far. Those that the statement repeats count each time.
     pub terms: usize,
     embeddings: usize,
+    /// The columns of the root level, once that is built.
+    pub columns: Vec<(String, Nesting)>,
 }
 
 impl<'s> Builder<'s> {
@@ -95,6 +98,7 @@ impl<'s> Builder<'s> {
             aliases: Vec::new(),
             terms: 0,
             embeddings: 0,
+            columns: Vec::new(),
         }
     }
 

@@ -6,8 +6,8 @@ use axum::http::{HeaderMap, header};
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::Origin;
-use nodedb_transaction::node::principal::{Basis, Principal, Restricted};
-use nodedb_types::role::{Right, Role, Subject};
+use nodedb_transaction::node::principal::{Basis, Credential, Principal, Restricted};
+use nodedb_types::role::{Right, Subject};
 use nodedb_types::{Failure, SqlState};
 use serde_json::json;
 
@@ -21,7 +21,7 @@ use crate::login::{Admitted, Credentials};
 
 const NO_ANONYMOUS_ROLE: &str = "Anonymous access is disabled";
 
-fn restricted(role: Arc<Role>, basis: Basis, visitor: Option<(Subject, String)>) -> Principal {
+fn restricted(of: Principal, basis: Basis, visitor: Option<(Subject, String)>) -> Principal {
     let (subject, claims) = visitor.unzip();
     let terms = Restricted {
         restriction: Default::default(),
@@ -31,8 +31,8 @@ fn restricted(role: Arc<Role>, basis: Basis, visitor: Option<(Subject, String)>)
         basis,
     };
     Principal {
-        role,
         restricted: Some(Arc::new(terms)),
+        ..of
     }
 }
 
@@ -70,7 +70,8 @@ pub(in crate::http) fn anonymous(
         _ => String::new(),
     };
     let subject = Subject::new("\0anonymous", &address);
-    let principal = restricted(role, Basis::Anonymous, Some((subject, claims)));
+    let principal = Principal::proved_by(Credential::EndUser, role);
+    let principal = restricted(principal, Basis::Anonymous, Some((subject, claims)));
     Ok(Admitted::new(principal, origin, None, None))
 }
 
@@ -84,7 +85,7 @@ pub(in crate::http) fn restrict(login: &mut Admitted) -> Result<(), Failure> {
     }
     if !login.principal.is_restricted() {
         let basis = login.token.map_or(Basis::Login, Basis::Token);
-        login.principal = restricted(role.clone(), basis, None);
+        login.principal = restricted(login.principal.clone(), basis, None);
     }
     Ok(())
 }

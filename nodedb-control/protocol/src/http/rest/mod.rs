@@ -21,6 +21,7 @@ mod filter;
 mod grammar;
 pub(super) mod login;
 mod media;
+mod nesting;
 mod payload;
 mod plan;
 mod prefer;
@@ -76,6 +77,8 @@ pub struct Settings {
     pub schemas: Arc<[String]>,
     /// The role of requests without credentials. They are refused if there is none.
     pub anonymous_role: Option<Arc<str>>,
+    /// Whether `Prefer: tx=rollback` is observed.
+    pub allows_rollback: bool,
 }
 
 impl Settings {
@@ -137,7 +140,7 @@ async fn answer(
         schema,
         shows_schema,
         query: incoming.uri().query().unwrap_or_default().to_owned(),
-        preferences: Preferences::read(&headers),
+        preferences: Preferences::read(&headers, server.rest.allows_rollback),
         headers: headers.clone(),
         body: Bytes::new(),
         method,

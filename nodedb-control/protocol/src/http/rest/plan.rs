@@ -21,6 +21,7 @@ use super::builder::{Builder, Parameters, Source};
 use super::call::{self, Offer};
 use super::error::{Error, Result};
 use super::media::{Media, Shape};
+use super::nesting::Nesting;
 use super::payload::Payload;
 use super::query::Query;
 use super::read::{Read, Rows};
@@ -53,6 +54,8 @@ pub(super) struct Plan {
     pub range: Range,
     /// The query string of `Content-Location`.
     pub canonical: String,
+    /// The columns of the body, and where they have embedded rows.
+    pub columns: Arc<[(String, Nesting)]>,
 }
 
 pub(super) struct Statement {
@@ -111,7 +114,9 @@ fn root(builder: &mut Builder<'_>, level: &Level, source: &Source, from: Sql) ->
         links: Vec::new(),
         depth: 0,
     };
-    read.build(builder)
+    let rows = read.build(builder)?;
+    builder.columns = rows.columns();
+    Ok(rows)
 }
 
 /// Checks the preferences of a request, and chooses the media type of its response.
@@ -259,6 +264,7 @@ pub(super) fn build(schema: &Schema, request: &Request) -> Result<(Plan, Stateme
         media,
         range,
         canonical: query.canonical,
+        columns: builder.columns.into(),
     };
     let statement = Statement {
         parsed: Arc::new(statement.statement()?),

@@ -28,7 +28,8 @@ pub(super) struct Preferences {
 }
 
 impl Preferences {
-    pub(super) fn read(headers: &HeaderMap) -> Preferences {
+    /// The preference `tx` is ignored unless the server `allows_rollback`.
+    pub(super) fn read(headers: &HeaderMap, allows_rollback: bool) -> Preferences {
         let mut all = Preferences::default();
         let items = header_list::items(headers, HeaderName::from_static("prefer"));
         for item in items.filter(|own| !own.is_empty()) {
@@ -41,6 +42,7 @@ impl Preferences {
                 is_valid.then(|| (*name, value.to_owned()))
             });
             match known {
+                Some(("tx", _)) if !allows_rollback => {}
                 Some(known) => all.valid.push(known),
                 None => all.invalid.push(item.to_owned()),
             }

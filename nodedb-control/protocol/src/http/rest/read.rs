@@ -16,6 +16,7 @@ use nodedb_types::{DataType, Failure, SqlState, Value};
 use super::builder::{Builder, Source, all_of, followed};
 use super::error::{Error, Result};
 use super::filter::{self, Presence};
+use super::nesting::Nesting;
 use super::query::not_embedded;
 use super::relationship::{self, Link, Path, Relationship};
 use super::schema::{Relation, qualified};
@@ -27,6 +28,7 @@ struct Output {
     value: Sql,
     /// The aggregate that the level computes over the value.
     aggregate: Option<Aggregate>,
+    nesting: Nesting,
 }
 
 /// The clauses of a level's query.
@@ -62,12 +64,19 @@ fn plain(name: &str, value: Sql) -> Output {
         name: name.to_owned(),
         value,
         aggregate: None,
+        nesting: Nesting::default(),
     }
 }
 
 impl Rows {
     pub(super) fn names(&self) -> Vec<String> {
         self.outputs.iter().map(|own| own.name.clone()).collect()
+    }
+
+    /// The names of the outputs, and where they have embedded rows.
+    pub(super) fn columns(&self) -> Vec<(String, Nesting)> {
+        let column = |own: &Output| (own.name.clone(), own.nesting.clone());
+        self.outputs.iter().map(column).collect()
     }
 
     fn has_aggregate(&self) -> bool {
@@ -143,6 +152,7 @@ impl Rows {
                 name: std::mem::replace(&mut own.name, format!("column{number}")),
                 value: Sql::name(&own.name),
                 aggregate: own.aggregate.take(),
+                nesting: std::mem::take(&mut own.nesting),
             });
         taken.collect()
     }
@@ -236,6 +246,7 @@ impl Read<'_> {
             name: item.alias.as_deref().unwrap_or(label).to_owned(),
             value: cast(value, item.cast.as_deref())?,
             aggregate: item.aggregate.clone(),
+            nesting: Nesting::default(),
         });
         Ok(())
     }
@@ -317,12 +328,20 @@ impl Read<'_> {
             (false, true) => {
                 rows.join(&inner.query()?, &alias);
                 let object = sql!("pg_catalog.to_jsonb({}.*)", alias);
-                rows.outputs.push(plain(key, object));
+                let nesting = Nesting::of_row(inner.columns());
+                rows.outputs.push(Output {
+                    nesting,
+                    ..plain(key, object)
+                });
             }
             (false, false) => {
                 let (array, query) = (array(&sql!("*")), inner.query()?);
                 let array = sql!("(SELECT {} FROM ({}) AS {})", array, query, alias);
-                rows.outputs.push(plain(key, array));
+                let nesting = Nesting::of_row(inner.columns()).in_array(true);
+                rows.outputs.push(Output {
+                    nesting,
+                    ..plain(key, array)
+                });
             }
             (true, false) if inner.has_aggregate() => {
                 return Err(
@@ -333,11 +352,15 @@ impl Read<'_> {
             }
             // The aggregates of a spread are computed over the rows of this level.
             (true, is_to_one) => {
-                let (outputs, mut query) = (inner.take_apart(), inner.query()?);
+                let (mut outputs, mut query) = (inner.take_apart(), inner.query()?);
                 if !is_to_one {
                     let arrays = outputs.iter().map(|own| &own.value);
                     let arrays = Sql::list(arrays.map(|own| sql!("{} AS {}", array(own), own)));
                     query = sql!("SELECT {} FROM ({}) AS {}", arrays, query, alias);
+                    // Each row is in all arrays, and counts in the first.
+                    for (at, own) in outputs.iter_mut().enumerate() {
+                        own.nesting = std::mem::take(&mut own.nesting).in_array(at == 0);
+                    }
                 }
                 rows.join(&query, &alias);
                 for (column, renamed) in joined.columns.iter_mut().zip(inner.names()) {

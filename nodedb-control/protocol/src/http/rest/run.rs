@@ -1,10 +1,12 @@
 //! Runs a request in its session.
 //!
 //! The statement has a transaction of its own, which commits only after the whole response is known. So a request that
-//! gets an error has changed nothing, also if the error is about the number of its rows.
+//! gets an error has changed nothing, also if the error is about the number of its rows. Only the call of a trusted
+//! routine that writes has committed by then.
 
 use std::sync::Arc;
 
+use axum::body::Bytes;
 use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use nodedb_control::session::execution::Tag;
@@ -23,12 +25,12 @@ use nodedb_types::role_budget::Limit;
 use nodedb_types::text::Style;
 use nodedb_types::{DataType, Failure, Value};
 
-use super::custom;
 use super::error::Result;
 use super::plan::{self, Action, Plan, Statement};
 use super::reply::{self, Outcome};
 use super::request::Request;
 use super::schema::{Context, Schema};
+use super::{custom, nesting};
 use crate::buffers::Counted;
 use crate::shared::Listening;
 
@@ -150,6 +152,23 @@ async fn execute(session: &mut Session, statement: Statement) -> Result<Outcome>
     })
 }
 
+/// Fails with 53N01 if the `rows` of a body and those that are embedded in them exceed the budget.
+async fn check_budget(session: &Session, plan: &Plan, mut rows: u64, body: &Bytes) -> Result<()> {
+    let Some(most) = budget::limit(session, Limit::RowsReturned) else {
+        return Ok(());
+    };
+    // An embedded row takes at least two bytes.
+    if rows + body.len() as u64 / 2 > most && plan.columns.iter().any(|own| own.1.has_rows()) {
+        let (body, media, columns) = (body.clone(), plan.media.clone(), plan.columns.clone());
+        let count = move || nesting::embedded_rows(&body, &media, &columns);
+        rows += session.prepare_aside(count).await?.0;
+    }
+    if rows > most {
+        return Err(Limit::RowsReturned.exceeded(most).into());
+    }
+    Ok(())
+}
+
 /// Runs the statement in the open transaction, and builds the response.
 async fn respond(
     session: &mut Session,
@@ -161,10 +180,7 @@ async fn respond(
     if !outcome.body.is_empty() {
         // The statement returns one row, so the session has not counted those in it.
         let rows = outcome.rows.cast_unsigned();
-        if let Some(most) = budget::limit(session, Limit::RowsReturned).filter(|most| rows > *most)
-        {
-            return Err(Limit::RowsReturned.exceeded(most).into());
-        }
+        check_budget(session, plan, rows, &outcome.body).await?;
         Counters::add(&session.worker().node.counters.rows_sent, rows);
     }
     if request.preferences.has("tx", "rollback") {

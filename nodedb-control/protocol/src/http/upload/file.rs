@@ -1,11 +1,15 @@
 //! The temporary file of an upload, its preview, and its rows as text.
 //!
-//! Reading blocks, so each pass over a file has a thread of low priority. It stops when its result is no longer wanted.
+//! Reading blocks, so each pass over a file has a thread of low priority. It stops when its result is no longer wanted, and
+//! its CPU time counts against the budget of its session.
 
+use std::cell::OnceCell;
 use std::io::{self, BufRead, BufReader, Read};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use axum::body::Bytes;
+use nodedb_bridge::offload::{Pacer, Stop};
 use nodedb_bridge::schedule;
 use nodedb_executor::{TemporaryFile, TemporaryFiles};
 use nodedb_expr::catalog::VirtualTable;
@@ -16,6 +20,7 @@ use nodedb_files::text::{
     Lines, Notation, TextFormat, decompressed, malformed, names, ndjson, utf8,
 };
 use nodedb_transaction::node::Node;
+use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::delimited::Dialect;
 use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, text};
 use tokio::sync::mpsc;
@@ -119,22 +124,52 @@ pub(super) struct Piece {
 
 /// Takes the cells of a row, and the positions of those that are omitted and have a default. False stops the pass.
 type Visit<'a> = &'a mut dyn FnMut(&[Option<&str>], &[usize]) -> Result<bool>;
-/// Whether the result of a pass is no longer wanted.
-type IsAbandoned = Arc<dyn Fn() -> bool + Send + Sync>;
 
-/// Fails when its reader has gone, or after too many bytes.
+thread_local! {
+    /// That of the pass which has this thread.
+    static PACER: OnceCell<Rc<Pacer>> = const { OnceCell::new() };
+}
+
+/// Waits while the budget of the pass has no CPU time left. Fails if the pass is no longer wanted.
+fn pace() -> Result<()> {
+    PACER.with(|pacer| pacer.get().map_or(Ok(()), |own| own.check()))
+}
+
+/// A running pass over a file. Dropping it stops the pass.
+pub(super) struct Pass<T> {
+    results: mpsc::Receiver<Result<T>>,
+    stop: Stop,
+    deadline: Deadline,
+}
+
+impl<T> Pass<T> {
+    /// Returns the next result. Fails with 57014 if the session is cancelled or out of time.
+    pub(super) async fn next(&mut self) -> Result<T> {
+        self.deadline.check()?;
+        let next = self.deadline.guard(self.results.recv()).await?;
+        next.ok_or_else(broken_off)?
+    }
+}
+
+impl<T> Drop for Pass<T> {
+    fn drop(&mut self) {
+        self.stop.raise();
+    }
+}
+
+/// Paces its pass, and fails after too many bytes.
 struct Guarded {
     contents: Box<dyn Read + Send>,
     bytes_left: u64,
-    is_abandoned: IsAbandoned,
 }
 
 impl Read for Guarded {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        pace().map_err(io::Error::other)?;
         let read = self.contents.read(buffer)?;
         match self.bytes_left.checked_sub(read as u64) {
-            Some(left) if !(self.is_abandoned)() => self.bytes_left = left,
-            _ => {
+            Some(left) => self.bytes_left = left,
+            None => {
                 let message = format!("the file holds more than {} GiB", CONTENTS_BYTES_MAX >> 30);
                 return Err(io::Error::other(Failure::new(
                     SqlState::ProgramLimitExceeded,
@@ -167,19 +202,31 @@ pub(super) fn broken_off() -> Failure {
 
 /// Starts a pass. `work` may send results before its last one.
 fn start<T: Send + 'static>(
-    work: impl FnOnce(&mpsc::Sender<Result<T>>, IsAbandoned) -> Result<T> + Send + 'static,
-) -> Result<mpsc::Receiver<Result<T>>> {
-    let (sender, results) = mpsc::channel(4);
+    deadline: Deadline,
+    work: impl FnOnce(&mpsc::Sender<Result<T>>) -> Result<T> + Send + 'static,
+) -> Result<Pass<T>> {
+    let ((sender, results), stop) = (mpsc::channel(4), Stop::default());
+    let throttle = deadline
+        .pool
+        .as_ref()
+        .and_then(|own| own.throttle().cloned());
+    let own_stop = stop.clone();
     let pass = move || {
         schedule::low_priority();
-        let watched = sender.clone();
-        let last = work(&sender, Arc::new(move || watched.is_closed()));
+        PACER.with(|pacer| {
+            pacer.get_or_init(|| Pacer::new(own_stop, throttle.as_ref()));
+        });
+        let last = work(&sender);
         // The receiver may be gone.
         let _ = sender.blocking_send(last);
     };
     let thread = std::thread::Builder::new().name("upload".to_owned());
     thread.spawn(pass).map_err(of_io)?;
-    Ok(results)
+    Ok(Pass {
+        results,
+        stop,
+        deadline,
+    })
 }
 
 impl File {
@@ -219,10 +266,9 @@ impl File {
     }
 
     /// Builds the preview of the upload. A text file is read completely, so a malformed one fails here.
-    pub(super) async fn preview(&self) -> Result<Preview> {
+    pub(super) async fn preview(&self, deadline: Deadline) -> Result<Preview> {
         let file = self.clone();
-        let mut results = start(move |_, is_abandoned| file.survey(&is_abandoned))?;
-        results.recv().await.ok_or_else(broken_off)?
+        start(deadline, move |_| file.survey())?.next().await
     }
 
     /// Streams all rows of the uploaded file as chunks of `COPY` text. An empty chunk marks the end. `names` are the column
@@ -231,15 +277,16 @@ impl File {
         &self,
         names: Vec<String>,
         wanted: Wanted,
-    ) -> Result<mpsc::Receiver<Result<Piece>>> {
+        deadline: Deadline,
+    ) -> Result<Pass<Piece>> {
         let file = self.clone();
-        start(move |pieces, is_abandoned| {
+        start(deadline, move |pieces| {
             let (dialect, mut piece) = (Dialect::text(), Piece::default());
             let shapes = match &wanted {
                 Wanted::Columns(all) => Vec::from_iter(all.iter().map(|own| own.shape.clone())),
                 Wanted::Objects(_) => vec![Shape::Plain(DataType::Jsonb)],
             };
-            file.visit(&names, &wanted, &is_abandoned, &mut |cells, omitted| {
+            file.visit(&names, &wanted, &mut |cells, omitted| {
                 for (cell, shape) in cells.iter().zip(&shapes) {
                     cell.map_or(Ok(()), |cell| shape.check(cell))?;
                 }
@@ -266,11 +313,11 @@ impl File {
         })
     }
 
-    fn survey(&self, is_abandoned: &IsAbandoned) -> Result<Preview> {
+    fn survey(&self) -> Result<Preview> {
         let (columns, row_count): (Vec<_>, _) = match self.format {
             Format::Text(format) => {
                 let mut sample = Sample::default();
-                sample.add_rows(self.lines(is_abandoned)?, format, usize::MAX)?;
+                sample.add_rows(self.lines()?, format, usize::MAX)?;
                 let rows = sample.rows() as u64;
                 (sample.stored_columns(), rows)
             }
@@ -295,7 +342,7 @@ impl File {
         };
         let all = Wanted::Columns(columns.iter().enumerate().map(target).collect());
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        self.visit(&names, &all, is_abandoned, &mut |cells, _| {
+        self.visit(&names, &all, &mut |cells, _| {
             let cut = |cell: &str| match cell.floor_char_boundary(PREVIEW_CELL_BYTES) {
                 end if end < cell.len() => format!("{}…", &cell[..end]),
                 _ => cell.to_owned(),
@@ -315,17 +362,18 @@ impl File {
 
     fn contents(&self) -> Upload {
         let stored = self.stored.clone();
-        Upload::new(self.bytes, move |start, bytes| stored.read(start, bytes))
+        Upload::new(self.bytes, move |start, bytes| {
+            pace().and_then(|()| stored.read(start, bytes))
+        })
     }
 
     /// Compression is recognized by the first bytes.
-    fn lines(&self, is_abandoned: &IsAbandoned) -> Result<Source> {
+    fn lines(&self) -> Result<Source> {
         let file = BufReader::with_capacity(READ_BYTES, self.contents());
         let contents = decompressed(file, Some(WINDOW_LOG_MAX))?;
         let contents: Box<dyn BufRead + Send> = Box::new(BufReader::new(Guarded {
             contents,
             bytes_left: CONTENTS_BYTES_MAX,
-            is_abandoned: is_abandoned.clone(),
         }));
         let mut lines = Lines::new(contents)?;
         lines.record_bytes_max = RECORD_BYTES_MAX;
@@ -337,19 +385,13 @@ impl File {
         self.contents().table().map_err(of_parquet)
     }
 
-    fn visit(
-        &self,
-        names: &[String],
-        wanted: &Wanted,
-        is_abandoned: &IsAbandoned,
-        visit: Visit<'_>,
-    ) -> Result<()> {
+    fn visit(&self, names: &[String], wanted: &Wanted, visit: Visit<'_>) -> Result<()> {
         let format = match (self.format, wanted) {
             (Format::Text(format), _) => format,
             (Format::Parquet, Wanted::Columns(columns)) => return self.visit_table(columns, visit),
             (Format::Parquet, Wanted::Objects(_)) => return Err(broken_off()),
         };
-        let mut reader = Reader::new(self.lines(is_abandoned)?, format)?;
+        let mut reader = Reader::new(self.lines()?, format)?;
         for number in 1.. {
             if !visit_row(&mut reader, &self.notation, names, wanted, visit)
                 .map_err(|failure| in_row(number, &failure))?

@@ -4,9 +4,9 @@
 
 use std::sync::atomic::Ordering;
 
-use nodedb_control::session::Session;
 use nodedb_control::session::copy::CopyIn;
 use nodedb_control::session::execution::Tag;
+use nodedb_control::session::{Session, budget};
 use nodedb_files::text::TextFormat;
 use nodedb_files::text::names::matching;
 use nodedb_files::text::shape::Shape;
@@ -19,9 +19,8 @@ use nodedb_types::{DataType, Failure, RelationName, Result};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use sqlparser::ast::{Ident, ObjectName};
-use tokio::sync::mpsc::Receiver;
 
-use super::file::{Format, Piece, Target, Wanted, broken_off};
+use super::file::{Format, Pass, Piece, Target, Wanted, broken_off};
 use super::{Upload, invalid};
 use crate::http::cancel::Named;
 
@@ -77,12 +76,13 @@ impl Import {
         upload: &Upload,
         named: &Named,
     ) -> Result<Json> {
+        let _slot = budget::take_slot(session)?;
         session.begin_block(Modes::default())?;
         match self.write(session, upload, named).await {
             Ok(json) => session.commit_block().await.map(|()| json),
             Err(failure) => {
                 session.roll_back_block().await;
-                Err(failure.without_position())
+                Err(budget::refusal(session, failure.without_position()).await)
             }
         }
     }
@@ -204,8 +204,10 @@ impl Import {
             )
         };
         let in_file = upload.preview.columns.iter().map(|(name, _)| name.clone());
-        let mut pieces = upload.file.rows(in_file.collect(), wanted)?;
-        let (mut piece, mut rows) = (pieces.recv().await.ok_or_else(broken_off)??, 0);
+        let mut pieces = upload
+            .file
+            .rows(in_file.collect(), wanted, session.deadline())?;
+        let (mut piece, mut rows) = (pieces.next().await?, 0);
         loop {
             let given = (0..columns.len()).filter(|at| !piece.omitted.contains(at));
             let given = Vec::from_iter(given.map(|at| columns[at]));
@@ -244,7 +246,7 @@ fn begin_copy(session: &Session, relation: &RelationName, columns: &[&str]) -> R
 /// Feeds a piece, and those after it that omit the same columns. It leaves the next one in `piece`.
 async fn feed(
     copy: &mut CopyIn,
-    (piece, pieces): (&mut Piece, &mut Receiver<Result<Piece>>),
+    (piece, pieces): (&mut Piece, &mut Pass<Piece>),
     upload: &Upload,
     named: &Named,
 ) -> Result<()> {
@@ -256,7 +258,7 @@ async fn feed(
             .rows_imported
             .fetch_add(piece.rows, Ordering::Relaxed);
         tokio::task::yield_now().await;
-        *piece = pieces.recv().await.ok_or_else(broken_off)??;
+        *piece = pieces.next().await?;
     }
     Ok(())
 }

@@ -4,7 +4,8 @@
 //! 2. `POST /v1/uploads/{id}/import` is one transaction with the client's rights ([`load`]). After a failure the upload stays.
 //! 3. It is deleted by a successful import, by `DELETE`, or after [`KEPT`].
 //!
-//! Uploads can take half of `--temp-file-limit`. Only the role that has sent one can use it.
+//! Uploads can take half of `--temp-file-limit`. Only the role that has sent one can use it. The uploads of a role count
+//! against its `temporary_bytes` together, and each pass over a file runs in a session, like a statement.
 
 mod file;
 mod load;
@@ -23,7 +24,7 @@ use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use futures::channel::oneshot;
 use nodedb_bridge::budget::share::{Claimant, Permit, Shares};
-use nodedb_control::session::Session;
+use nodedb_control::session::{Session, budget};
 use nodedb_control::worker::pool::Purpose;
 use nodedb_files::text::{Notation, TextFormat, names};
 use nodedb_transaction::node::Worker;
@@ -31,10 +32,12 @@ use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::role::{Right, Role};
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, Result, RoleId, SqlState};
 use serde_json::{Value as Json, json};
 
 use super::groups::rule::{group_of_id, random_id};
+use super::job::{self, Job};
 use super::routes::Segment;
 use super::url::parameters;
 use super::{Server, failed, hex, problem, received, trace};
@@ -70,6 +73,9 @@ struct Slots {
 struct Slot {
     /// The role that has sent the upload.
     role: RoleId,
+    /// The role whose budget it uses, and the bytes that have arrived.
+    payer: RoleId,
+    bytes: AtomicU64,
     _permit: Permit,
 }
 
@@ -90,7 +96,7 @@ impl Uploads {
     }
 
     fn reserve(&self, role: &Role) -> Result<Arc<Slot>> {
-        let (claimant, role) = (Claimant::of_role(role), role.id);
+        let (claimant, payer, role) = (Claimant::of_role(role), role.payer(), role.id);
         let mut slots = self.lock();
         let of_role = |slots: &Slots| {
             let all = slots.taken.iter().filter_map(Weak::upgrade);
@@ -112,9 +118,27 @@ impl Uploads {
                     .with_hint("Wait for an import to end, or delete an upload."),
             );
         };
-        let slot = Arc::new(Slot { role, _permit });
+        let slot = Arc::new(Slot {
+            role,
+            payer,
+            bytes: AtomicU64::new(0),
+            _permit,
+        });
         slots.taken.push(Arc::downgrade(&slot));
         Ok(slot)
+    }
+
+    /// Counts more bytes of an upload. Fails with 53N01 if the uploads of its payer then have more than `bytes_max`.
+    fn charge(&self, slot: &Slot, bytes: usize, bytes_max: Option<u64>) -> Result<()> {
+        slot.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        let slots = self.lock();
+        let all = slots.taken.iter().filter_map(Weak::upgrade);
+        let of_payer = all.filter(|own| own.payer == slot.payer);
+        let used: u64 = of_payer.map(|own| own.bytes.load(Ordering::Relaxed)).sum();
+        match bytes_max {
+            Some(most) if used > most => Err(Limit::TemporaryBytes.exceeded(most)),
+            _ => Ok(()),
+        }
     }
 
     fn find(&self, id: &str, role: &Role) -> Option<Arc<Upload>> {
@@ -213,7 +237,6 @@ pub(super) async fn create(
     if let Err(failure) = super::authenticate::check_connect(&server.node, &login) {
         return failed(&failure);
     }
-    let role = login.principal.role;
     // These are what the form of another site can send, and what curl sends unless it is told otherwise.
     let kind = received::media_type(&headers);
     if [
@@ -233,7 +256,7 @@ pub(super) async fn create(
     }
     let received = receive(
         &server,
-        &role,
+        &login,
         address.as_deref().unwrap_or_default(),
         &headers,
         body,
@@ -263,12 +286,12 @@ pub(super) async fn create(
 
 async fn receive(
     server: &Server,
-    role: &Role,
+    login: &Admitted,
     address: &str,
     headers: &HeaderMap,
     body: Body,
 ) -> Result<Upload> {
-    let (name, format, notation) = described(address)?;
+    let ((name, format, notation), role) = (described(address)?, &*login.principal.role);
     if format == Format::Parquet && !role.has(Right::Superuser) {
         // The memory that its reader takes has no limit.
         return Err(Failure::new(
@@ -297,6 +320,8 @@ async fn receive(
     let slot = server.uploads.reserve(role)?;
     let (mut file, mut chunks) = (File::create(&server.node, format)?, body.into_data_stream());
     file.notation = notation;
+    let allowance = login.principal.allowance(&server.node);
+    let bytes_max = allowance.and_then(|own| own.limit(Limit::TemporaryBytes));
     let began = Instant::now();
     loop {
         let patience = SILENCE_MAX.min(KEPT.saturating_sub(began.elapsed()));
@@ -304,6 +329,7 @@ async fn receive(
         match tokio::time::timeout(patience, chunks.next()).await {
             Ok(Some(Ok(chunk))) => {
                 check_size(file.bytes + chunk.len() as u64)?;
+                server.uploads.charge(&slot, chunk.len(), bytes_max)?;
                 file.append(chunk).await?;
             }
             Ok(None) => break,
@@ -314,12 +340,40 @@ async fn receive(
         id: hex(&random_id(&server.node)?),
         name,
         slot,
-        preview: file.preview().await?,
+        preview: preview(server, login, headers, file.clone()).await?,
         file,
         until: Instant::now() + KEPT,
         is_importing: AtomicBool::new(false),
         rows_imported: AtomicU64::new(0),
     })
+}
+
+/// Reads a file in a session, which has it as its statement. So it is shown, cancelled and limited as one.
+async fn preview(
+    server: &Server,
+    login: &Admitted,
+    headers: &HeaderMap,
+    file: File,
+) -> Result<Preview> {
+    let origin = login.origin;
+    let open = move |worker: &Rc<Worker>, principal: &Principal| {
+        Session::open(worker, origin, principal, [], Vec::new())
+    };
+    let job: Job<Preview> = Box::new(move |session| {
+        Box::pin(async move {
+            let _slot = budget::take_slot(session)?;
+            let running = (session.activity()).run(&"POST /v1/uploads".into(), &Arc::default());
+            match file.preview(session.deadline()).await {
+                Ok(preview) => Ok(preview),
+                Err(failure) => {
+                    let failure = budget::refusal(session, failure).await;
+                    running.failed(&failure);
+                    Err(failure)
+                }
+            }
+        })
+    });
+    job::run(server, login.principal.clone(), headers, open, job).await
 }
 
 pub(super) async fn show(

@@ -55,6 +55,8 @@ pub enum Message {
         nodes: Vec<GroupNode>,
     },
     RemoveGroup(GroupId),
+    /// Asks group 0 to replace the cluster's keys. The answer does not have the new token.
+    RotateKeys,
     /// Asks group 0 how the node at `address` gets into a group.
     Join {
         group: GroupId,
@@ -150,7 +152,7 @@ pub struct Health {
     pub problem: Option<String>,
     /// The stage of the group's latest split.
     pub split: Option<Stage>,
-    /// Whether the leader has forks, which no revocation reaches.
+    /// Always false. A node of cluster version 9 cannot read the message without it.
     pub has_forks: bool,
 }
 
@@ -163,6 +165,8 @@ pub struct Forwarded {
     pub roles: [u32; 3],
     /// Whether the first of them must have the attribute `LOGIN`.
     pub needs_login: bool,
+    /// The hash of the access token with which the client has logged in.
+    pub token: Option<[u8; 32]>,
     pub settings: Vec<(String, String)>,
     pub client: Option<SocketAddr>,
     /// The name of the client's protocol.

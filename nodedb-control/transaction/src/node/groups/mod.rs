@@ -278,7 +278,7 @@ impl Node {
             leader: leader.map(|node| node.id),
             version,
             cluster_version: self.cluster().map(|own| own.replica.active_version()),
-            has_forks: !super::forks::list(&self.monitor).is_empty(),
+            has_forks: false,
             bytes: Some(self.monitor.stored_bytes()),
             split: (self.catalogs.shared().directory().split.as_ref()).map(|own| own.stage),
             problem: (problems.next()).map(|(node, problem)| format!("node {node}: {problem}")),

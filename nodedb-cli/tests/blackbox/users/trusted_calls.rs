@@ -1,0 +1,160 @@
+//! A restricted session cannot learn the result of a trusted routine and undo its writes.
+
+use tokio_postgres::Client;
+
+use super::postgres;
+use super::revoked::outcome;
+use crate::http::{JSON, request};
+use crate::load::rows;
+use crate::server::{Folder, Server, serving};
+
+const SCHEMA: &str = "
+    CREATE USER app;
+    CREATE TABLE safe AS SELECT 7 AS pin, 0 AS failures;
+    CREATE TABLE notes (id int PRIMARY KEY);
+    CREATE FUNCTION opens(guess int) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER AS $$BEGIN
+        IF guess = (SELECT pin FROM safe) THEN RETURN true; END IF;
+        UPDATE safe SET failures = failures + 1;
+        RETURN false;
+    END$$;
+    CREATE PROCEDURE knock() LANGUAGE sql SECURITY DEFINER AS 'UPDATE safe SET failures = failures + 1';
+    CREATE FUNCTION note_and_open(guess int) RETURNS boolean LANGUAGE plpgsql AS $$BEGIN
+        INSERT INTO notes VALUES (guess);
+        PERFORM set_config('response.status', '202', true);
+        RETURN opens(guess);
+    END$$;
+    CREATE FUNCTION note_count() RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER
+        AS 'BEGIN RETURN (SELECT count(*) FROM notes); END';
+    CREATE VIEW first_try AS SELECT opens(1) AS is_open;
+    CREATE TABLE doors (id int);
+    CREATE FUNCTION try_door() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+        AS 'BEGIN PERFORM opens(NEW.id); RETURN NEW; END';
+    CREATE TRIGGER tried AFTER INSERT ON doors FOR EACH ROW EXECUTE FUNCTION try_door();
+    GRANT ALL ON notes, doors, first_try TO app;
+    GRANT RESTRICTED ACCESS ON notes, doors, first_try;
+    GRANT RESTRICTED ACCESS ON ROUTINE opens, knock, note_count";
+
+/// Returns the server, a superuser's session and a restricted token.
+async fn start(folder: &Folder) -> (Server, Client, String) {
+    let options = ["--cores", "1", "--rest-schemas", "public"];
+    let server = Server::launch(&mut serving(folder.path(), &options)).expect("it starts");
+    let owner = server.connect().await;
+    rows(&owner, SCHEMA).await;
+    let token = outcome(
+        &owner,
+        "CREATE TOKEN t FOR app VALID FOR '1 hour' RESTRICTED",
+    )
+    .await;
+    (server, owner, token)
+}
+
+/// Returns the failures that were counted since the last call.
+async fn counted(owner: &Client) -> String {
+    outcome(
+        owner,
+        "SELECT failures FROM safe; UPDATE safe SET failures = 0",
+    )
+    .await
+}
+
+#[tokio::test]
+async fn no_rollback_and_no_error_undoes_a_call() {
+    let folder = Folder::new("trusted-sql");
+    let (server, owner, token) = start(&folder).await;
+    let app = postgres(server.pg, "token", &token).await.expect("a login");
+    for (sql, expected, failures) in [
+        ("SELECT opens(1)", "f", "1"),
+        ("BEGIN; SELECT opens(1); ROLLBACK", "f", "1"),
+        (
+            "BEGIN; SAVEPOINT s; SELECT opens(1); ROLLBACK TO s; COMMIT",
+            "f",
+            "1",
+        ),
+        (
+            "BEGIN; DECLARE c CURSOR FOR SELECT opens(1); FETCH c; ROLLBACK",
+            "f",
+            "1",
+        ),
+        ("BEGIN; CALL knock(); ROLLBACK", "", "1"),
+        ("BEGIN; TABLE first_try; ROLLBACK", "f", "1"),
+        ("SELECT 1 / opens(1)::int", "22012", "1"),
+        ("SELECT opens(1); SELECT 1 / 0", "22012", "1"),
+        (
+            "SELECT 1 / count(*) FROM generate_series(1, 3) n WHERE opens(n)",
+            "22012",
+            "3",
+        ),
+        // The routine that calls it commits as a whole.
+        ("BEGIN; SELECT note_and_open(2); ROLLBACK", "f", "1"),
+        // A refusal does not depend on the guess.
+        ("BEGIN READ ONLY; SELECT opens(1)", "25006", "0"),
+        ("BEGIN READ ONLY; SELECT opens(7)", "25006", "0"),
+        (
+            "BEGIN; INSERT INTO notes VALUES (3); SELECT opens(7)",
+            "25001",
+            "0",
+        ),
+        ("INSERT INTO notes SELECT 4 WHERE opens(7)", "25001", "0"),
+        // The client's own transaction goes on, and routines that do not write are a part of it.
+        (
+            "BEGIN; SELECT opens(1); INSERT INTO notes VALUES (5); ROLLBACK",
+            "f",
+            "1",
+        ),
+        (
+            "BEGIN; INSERT INTO notes VALUES (6); SELECT note_count(); ROLLBACK",
+            "2",
+            "0",
+        ),
+        ("BEGIN; INSERT INTO doors VALUES (1); ROLLBACK", "", "0"),
+        ("INSERT INTO doors VALUES (1)", "", "1"),
+    ] {
+        assert_eq!(outcome(&app, sql).await, expected, "{sql}");
+        rows(&app, "ROLLBACK").await;
+        assert_eq!(counted(&owner).await, failures, "{sql}");
+    }
+    assert_eq!(
+        outcome(&owner, "SELECT array_agg(id) FROM notes").await,
+        "{2}"
+    );
+    // Other sessions keep PostgreSQL's behaviour.
+    let plain = postgres(server.pg, "app", "").await.expect("a login");
+    rows(&plain, "BEGIN; SELECT opens(1); ROLLBACK").await;
+    assert_eq!(counted(&owner).await, "0");
+}
+
+#[tokio::test]
+async fn no_rest_request_undoes_a_call() {
+    let folder = Folder::new("trusted-rest");
+    let (server, owner, token) = start(&folder).await;
+    let post = async |path: &str, header: &str, body: &str| {
+        let headers = format!("{JSON}Authorization: Bearer {token}\r\n{header}");
+        request(
+            &server,
+            &format!("POST /rest/v1/{path}"),
+            &headers,
+            body.as_bytes(),
+        )
+        .await
+    };
+    let (guess, rollback) = (r#"{"guess": 1}"#, "Prefer: tx=rollback\r\n");
+    let single = "Accept: application/vnd.pgrst.object+json\r\n";
+    for (path, header, status) in [
+        ("rpc/opens", rollback, 200),
+        ("rpc/opens?pgrst_scalar=is.true", single, 406),
+        ("rpc/note_and_open", "", 202),
+    ] {
+        let reply = post(path, header, guess).await;
+        assert_eq!(
+            (reply.status, &*counted(&owner).await),
+            (status, "1"),
+            "{reply:?}"
+        );
+    }
+    let reply = post("notes", rollback, r#"{"id": 9}"#).await;
+    assert!(
+        reply.status == 201 && !reply.head.contains("tx="),
+        "{reply:?}"
+    );
+    assert_eq!(outcome(&owner, "SELECT max(id) FROM notes").await, "9");
+}
