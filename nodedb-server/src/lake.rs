@@ -1,13 +1,20 @@
 //! Gives the ledger of file sets what only the host knows.
 
+use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::Arc;
 
 use nodedb_bridge::clock::Snapshots;
+use nodedb_transaction::node::Node;
 use nodedb_transaction::node::ledger::Setup;
+use nodedb_transaction::node::space::Copied;
 use nodedb_types::Result;
 
 use crate::config::Config;
-use crate::data_dir::{DataDir, birth};
+use crate::data_dir::{DataDir, birth, io, replace_file};
+
+/// The file in which a node of a cluster stores the [`birth`] of its data directory.
+const BIRTH: &str = "birth";
 
 /// Returns the id under which a node writes folders in tablespaces. It deletes no others (O4).
 ///
@@ -23,6 +30,28 @@ fn writer_id(data_dir: &DataDir, is_replica: bool) -> Result<u64> {
         birth(path)?
     };
     Ok(data_dir.manifest.database_id()? ^ place.wrapping_mul(MIXER))
+}
+
+/// Tells a node of a cluster whether its data directory is a copy. A copy has the cluster's id too, so the writer's id does not
+/// show that.
+pub(crate) fn detect_copy(node: &Node, dir: &Path) -> Result<()> {
+    let (text, path) = (format!("{}\n", birth(dir)?), dir.join(BIRTH));
+    let (own, dir) = (text.clone(), dir.to_owned());
+    let store = move || replace_file(&dir, BIRTH, own.as_bytes());
+    match std::fs::read(&path) {
+        Ok(stored) if stored == text.as_bytes() => {}
+        Ok(_) => {
+            let copied = || Copied {
+                is_handled: false.into(),
+                note_handled: Box::new(store),
+            };
+            node.space.copied.get_or_init(copied);
+        }
+        // A full disk must not prevent the start. The next one tries again.
+        Err(error) if error.kind() == ErrorKind::NotFound => drop(store()),
+        Err(error) => return Err(io("cannot read", &path, &error)),
+    }
+    Ok(())
 }
 
 /// Returns the setup for the ledger of a new node.

@@ -3,6 +3,9 @@
 The server keeps one stamp for each value. This model keeps every write, with the set of writes that its node had seen. A
 value may be that of any write which no other write has seen, unless another one is certainly later. The guide leaves the
 exact time of a write open, so a write has an interval of times. A counter is the sum of a set of additions.
+
+A row exists while it has an insert that no deletion has seen. If such an insert has not seen a deletion either, the row's values
+depend on the order of the pulls, and the model allows any.
 """
 
 import dataclasses
@@ -20,9 +23,11 @@ class Write:
 
 @dataclasses.dataclass
 class Row:
-    """`life` counts inserts and deletions, so it is odd while the row exists. `latest` bounds the times of its writes."""
+    """`latest` bounds the times of its writes."""
 
-    life: int = 0
+    # For each insert that no deletion has seen, the inserts that were deleted before it.
+    inserts: dict = dataclasses.field(default_factory=dict)
+    deleted: frozenset = frozenset()
     latest: int = 0
     writes: dict = dataclasses.field(default_factory=dict)
     # The amount of each addition to the counter, by a unique number.
@@ -30,10 +35,14 @@ class Row:
 
     @property
     def is_alive(self):
-        return self.life % 2 == 1
+        return bool(self.inserts)
+
+    @property
+    def has_outlived_deletion(self) -> bool:
+        return any(seen != self.deleted for seen in self.inserts.values())
 
     def snapshot(self):
-        return Row(self.life, self.latest, dict(self.writes), dict(self.additions))
+        return Row(dict(self.inserts), self.deleted, self.latest, dict(self.writes), dict(self.additions))
 
     def concurrent(self, column):
         """The writes of a column that no other write has seen."""
@@ -62,7 +71,8 @@ class Copy:
 
     def insert_or_delete(self, key, now):
         old = self.rows.get(key, Row())
-        self.rows[key] = Row(old.life + 1, max(now, old.latest + 1))
+        inserts = {} if old.is_alive else {object(): old.deleted}
+        self.rows[key] = Row(inserts, old.deleted.union(old.inserts), max(now, old.latest + 1))
 
     def write(self, key, values, now):
         row = self.rows[key]
@@ -81,10 +91,13 @@ class Copy:
         has_changed = False
         for key, theirs in other.rows.items():
             before = self.rows.get(key, Row())
-            row = before.snapshot() if theirs.life <= before.life else Row(theirs.life)
+            deleted = before.deleted | theirs.deleted
+            row = before.snapshot() if before.inserts.keys() - deleted else Row()
+            inserts = before.inserts | theirs.inserts
+            row.inserts, row.deleted = {own: seen for own, seen in inserts.items() if own not in deleted}, deleted
             # The next write follows all that the node has seen of the key, also in an earlier life.
             row.latest = max(before.latest, theirs.latest)
-            if theirs.life == row.life:
+            if theirs.inserts.keys() - deleted:
                 row.additions |= theirs.additions
                 for column in self.defaults.keys() & theirs.writes.keys():
                     row.writes[column] = row.writes.get(column, frozenset()) | theirs.writes[column]
@@ -97,6 +110,8 @@ class Copy:
             return f"these keys are missing or should not exist: {wrong}"
         for key, found in rows.items():
             row = self.rows[key]
+            if row.has_outlived_deletion:
+                continue
             if found["total"] != sum(row.additions.values()):
                 return f"the counter of {key} is {found['total']}, but the additions are {row.additions}"
             for column, default in self.defaults.items():

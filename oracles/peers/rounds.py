@@ -169,8 +169,14 @@ class Rounds:
         self.pull(links)
 
     def check_equal(self):
-        first, *others = [node.rows("SELECT * FROM items") for node in self.nodes]
-        assert all(rows == first for rows in others), f"the nodes differ: {[first, *others]}"
+        # The model does not tell when the rows that have outlived a deletion are complete.
+        self.network.open_only(self.network.links)
+
+        def equal_rows():
+            first, *others = [node.rows("SELECT * FROM items") for node in self.nodes]
+            return all(rows == first for rows in others) and first
+
+        first = wait("equal nodes", equal_rows)
         for node in self.nodes:
             node.sql.execute("CHECK COLLECTION items")
         return first
@@ -178,7 +184,8 @@ class Rounds:
     def check_conflicts(self, rows):
         """Each value that has lost to a concurrent write was listed. Returns their number."""
         copy, lost = self.copies[self.nodes[0]], set()
-        for key, column in itertools.product(rows, copy.defaults):
+        keys = [key for key in rows if not copy.rows[key].has_outlived_deletion]
+        for key, column in itertools.product(keys, copy.defaults):
             lost |= {write.value for write in copy.rows[key].concurrent(column)} - {rows[key][column], None}
         assert lost <= self.listed, f"these values have lost, but no node has listed them: {lost - self.listed}"
         return len(lost)

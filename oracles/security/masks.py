@@ -257,7 +257,9 @@ def random_round(sites, gen, seed, queries, is_cold):
             channel = "native" if n % 50 == 0 else made.pick("http", "prepared")
             equal(f"{channel}, {what}", *(vars(site.ask(text, channel)) for site in sites[:2]))
         # The plan decides whether a failing expression is reached. `shown` does not mask what an update returns.
-        if not policies.is_of_data(first) and not policies.is_of_data(shown):
+        # It has no masks whose storing could be refused either.
+        is_refused = table and first.code == "42501" and "masked column" in str(vars(first))
+        if not is_refused and not policies.is_of_data(first) and not policies.is_of_data(shown):
             is_same = (first.code, first.tag) == (shown.code, shown.tag)
             check(is_same and (text.startswith("UPDATE") or same(first, shown, in_order)), what, first, shown)
 

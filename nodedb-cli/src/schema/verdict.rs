@@ -100,6 +100,22 @@ impl Verdict {
         Verdict::losing(what, option.table(), None).unless(Unless::NoDeletion)
     }
 
+    /// For giving a setting of an existing object another value. `None` is the default.
+    fn of_setting(item: &Item, old: Option<&Item>, new: Option<&Item>) -> Verdict {
+        let parent = item.parent.as_deref().unwrap_or_default();
+        let name = parent.split_once(' ').map_or(parent, |(_, name)| name);
+        let [old, new] = [old, new].map(|own| own?.sql.rsplit('\'').nth(1));
+        match item.key.split_once(" ON ") {
+            Some(("KEEP", _)) if !keeps_files(old, new) => {
+                Verdict::losing("the former cold rows that backups need", name, None)
+            }
+            Some(("OPTIONS", _)) if !publishes_all(old, new) => {
+                Verdict::losing("the changes for subscribers", name, None)
+            }
+            _ => HARMLESS,
+        }
+    }
+
     pub fn loss(&self) -> Option<&Loss> {
         self.0.as_ref()
     }
@@ -120,6 +136,7 @@ impl Verdict {
                 HARMLESS
             }
             TableOption => Verdict::of_option(item),
+            Setting if has_parent(item, current) => Verdict::of_setting(item, None, Some(item)),
             Container | Extension | Collation | Enum | Composite | Domain | DomainRule
             | Sequence | SequenceOwner | Routine | Model | Tablespace | AuthProvider | Table
             | Topic | NotNull | Identity | Generated | Expression | Embedding | PrimaryKey
@@ -181,14 +198,16 @@ impl Verdict {
         match new.kind {
             Column => Verdict::converting(old, new, current, wanted),
             TableOption => Verdict::of_option(new),
+            Setting => Verdict::of_setting(new, Some(old), Some(new)),
             Trigger if is_async(old) && !is_async(new) => Verdict::removing(old, current, wanted),
             Routine if let Some(table) = timed_by(old, current) => {
                 Verdict::losing("the expiring rows", table, None)
             }
             // A constraint is only validated. A new key's effects on history and sync are steps of their own.
             Extension | Sequence | Routine | Model | AuthProvider | Identity | Expression
-            | PrimaryKey | Constraint | View | Trigger | Webhook | Schedule | Privileges
-            | Setting => HARMLESS,
+            | PrimaryKey | Constraint | View | Trigger | Webhook | Schedule | Privileges => {
+                HARMLESS
+            }
             Container | Collation | Enum | Composite | Domain | DomainRule | SequenceOwner
             | Tablespace | Table | Topic | NotNull | Generated | Embedding | Period | Index
             | Versioning | Attachment | MaterializedView | Refresh | Graph | Replaceable
@@ -249,6 +268,7 @@ impl Verdict {
                 Verdict::losing("the expired rows that a foreign key keeps", &to, None)
             }
             TableOption => Verdict::of_option(item),
+            Setting if has_parent(item, wanted) => Verdict::of_setting(item, Some(item), None),
             Container | Extension | Collation | Enum | Composite | Domain | DomainRule
             | SequenceOwner | Routine | Model | Tablespace | AuthProvider | NotNull | Generated
             | Expression | Embedding | PrimaryKey | Constraint | Period | Index | Attachment
@@ -286,6 +306,27 @@ impl Verdict {
         self.0
             .take_if(|loss| is_new || loss.unless == Unless::NoRewrite && !has_rewritten);
     }
+}
+
+fn has_parent(item: &Item, schema: &Catalog) -> bool {
+    (item.parent.as_ref()).is_some_and(|parent| schema.get(parent).is_some())
+}
+
+/// Whether the second `keep` of a tablespace deletes no file earlier than the first. The default waits for backups, so only
+/// `forever` is as long.
+fn keeps_files(old: Option<&str>, new: Option<&str>) -> bool {
+    /// The default keeps files for at least so long.
+    const DEFAULT_SECONDS: u64 = 30 * 86_400;
+    let seconds = |text: &str| text.strip_suffix(" seconds")?.parse::<u64>().ok();
+    let least = new.map_or(Some(DEFAULT_SECONDS), seconds);
+    new == Some("forever")
+        || (old.and_then(seconds).zip(least)).is_some_and(|(old, new)| old <= new)
+}
+
+/// Whether the second `publish` of a publication has all actions of the first.
+fn publishes_all(old: Option<&str>, new: Option<&str>) -> bool {
+    let mut actions = old.into_iter().flat_map(|own| own.split(','));
+    new.is_none_or(|new| actions.all(|own| new.contains(own.trim())))
 }
 
 /// A type without its length or precision.

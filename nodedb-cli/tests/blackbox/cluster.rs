@@ -1,6 +1,7 @@
 //! A cluster of real processes, as each kind of client sees it. `oracles/cluster/` has the faults and the histories.
 
 mod ancestry;
+mod copies;
 mod damage;
 mod groups;
 mod keys;

@@ -229,14 +229,190 @@ async fn peers_migrate_at_different_times() {
     for node in [&a, &b] {
         node.wait_for(ERROR, "").await;
     }
-    // A column that is added again gets its values back, and its counter counts on.
+    // A column that is added again can get its values back, and its counter counts on.
     b.run("ALTER TABLE notes DROP n, DROP a; ALTER TABLE notes ADD a text, ADD n bigint DEFAULT 0")
         .await;
     b.run("ALTER TABLE notes SET (sync_counters = 'n'); UPDATE notes SET n = n + 2")
         .await;
+    b.wait(ERROR, |text| text.starts_with("column \"a\"")).await;
+    assert_eq!(b.value("SELECT count(a) FROM notes").await, "0");
+    b.run("ALTER TABLE notes RESET (sync_columns)").await;
     for node in [&a, &b] {
         node.wait_for("SELECT concat(a, n) FROM notes WHERE id = 1", "z3")
             .await;
+    }
+}
+
+#[tokio::test]
+async fn a_name_that_passes_to_another_column_carries_no_values_along() {
+    let folder = Folder::new("peers-names");
+    let [mut a, b] = pair(&folder, NOTES).await;
+    connect(&a, &b, "notes").await;
+    for (id, migration, expected) in [
+        (
+            1,
+            "ALTER TABLE notes RENAME a TO c; ALTER TABLE notes RENAME b TO a; ALTER TABLE notes RENAME c TO b",
+            "second first",
+        ),
+        (
+            2,
+            "ALTER TABLE notes RENAME a TO old; ALTER TABLE notes ADD a text",
+            "second",
+        ),
+        (
+            3,
+            "ALTER TABLE notes DROP b, ADD b text, ALTER id SET DEFAULT 0",
+            "first",
+        ),
+    ] {
+        a.run(&format!(
+            "INSERT INTO notes (id, a, b) VALUES ({id}, 'first', 'second')"
+        ))
+        .await;
+        let row = format!("SELECT max(concat_ws(' ', a, b)) FROM notes WHERE id = {id}");
+        b.wait_for(&row, "first second").await;
+        a.run(migration).await;
+        b.wait(ERROR, |text| text.starts_with("column")).await;
+        if id == 2 {
+            a.server.kill();
+            a = Node::start(&folder.path().join("a"), 1).await;
+            b.pull_from(&a, "notes").await;
+        }
+        b.run(&format!("UPDATE notes SET n = 1 WHERE id = {id}"))
+            .await;
+        a.wait_for(&format!("SELECT n FROM notes WHERE id = {id}"), "1")
+            .await;
+        assert_eq!(a.value(&row).await, expected);
+        b.run(migration).await;
+        for node in [&a, &b] {
+            node.wait_for(ERROR, "").await;
+            assert_eq!(node.value(&row).await, expected);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_spares_an_insert_that_it_has_not_seen() {
+    let folder = Folder::new("peers-unseen");
+    let [a, b] = pair(&folder, NOTES).await;
+    b.run("ALTER TABLE notes ADD c text; INSERT INTO notes VALUES (1, 'earlier', '', 1, 'own')")
+        .await;
+    a.run("INSERT INTO notes SELECT id, 'gone', '', 10 FROM generate_series(1, 3) id; DELETE FROM notes").await;
+    a.run("INSERT INTO notes VALUES (3, NULL, NULL, 100)").await;
+    b.run("INSERT INTO notes VALUES (2, 'later', '', 1), (3, 'later', '', 1)")
+        .await;
+    connect(&a, &b, "notes").await;
+    let all = "SELECT string_agg(concat_ws(' ', id, a, n), ', ' ORDER BY id) FROM notes";
+    for node in [&a, &b] {
+        node.wait_for(all, "1 earlier 1, 2 later 1, 3 later 101")
+            .await;
+    }
+    assert_eq!(b.value("SELECT max(c) FROM notes").await, "own");
+    a.run("DELETE FROM notes").await;
+    b.wait_for(all, "").await;
+}
+
+#[tokio::test]
+async fn a_tombstone_loses_its_key_and_still_deletes() {
+    const KEY: &str = "Vb7Qx2LmT9kZr4WsJ1Hd";
+    let folder = Folder::new("peers-erased");
+    let table = "CREATE TABLE notes (id text PRIMARY KEY) WITH (sync = 'peers')";
+    let [a, b] = pair(&folder, table).await;
+    let c = Node::start(&folder.path().join("c"), 1).await;
+    c.run(table).await;
+    a.run(&format!(
+        "INSERT INTO notes VALUES ('{KEY}'), ('again'), ('stays')"
+    ))
+    .await;
+    b.pull_from(&a, "notes").await;
+    b.wait_for("SELECT count(*) FROM notes", "3").await;
+    b.run("DROP PEER p; INSERT INTO notes VALUES ('new')").await;
+    a.run("DELETE FROM notes WHERE id <> 'stays'").await;
+    let has_key = || {
+        let mut grep = std::process::Command::new("grep");
+        grep.args(["-rqsF", KEY]).arg(folder.path().join("a"));
+        grep.status().expect("grep").success()
+    };
+    // The snapshot of a job can delay the erasure.
+    for _ in 0..10 {
+        if has_key() {
+            a.run("VACUUM FULL").await;
+        }
+    }
+    assert!(!has_key());
+    a.run("INSERT INTO notes VALUES ('again')").await;
+    // The stale rows do not return. The deletion reaches their node through one that has never had them.
+    c.pull_from(&a, "notes").await;
+    c.wait_for(ROWS, "(again) (stays)").await;
+    a.pull_from(&b, "notes").await;
+    for node in [&a, &c] {
+        node.wait_for(ROWS, "(again) (new) (stays)").await;
+    }
+    b.pull_from(&c, "notes").await;
+    b.wait_for(ROWS, "(again) (new) (stays)").await;
+
+    a.run(
+        "ALTER TABLE notes SET (sync_retention = '1 second'); DELETE FROM notes WHERE id = 'stays'",
+    )
+    .await;
+    let table = json!({"schema": "public", "name": "notes", "key": [{"name": "id", "type": "text"}], "columns": [],
+        "since": 1, "digests": "0".repeat(16)});
+    let body = json!({"tables": [table]}).to_string();
+    let pull = async || {
+        request(&a.server, "POST /v1/sync/peer", JSON, body.as_bytes())
+            .await
+            .body
+    };
+    let is_erased = async { while pull().await.contains("stays") {} };
+    tokio::time::timeout(HANG_MAX, is_erased)
+        .await
+        .expect("the job erases the key");
+    assert!(pull().await.contains("again"));
+}
+
+#[tokio::test]
+async fn increments_count_while_a_column_becomes_a_counter_in_turn() {
+    let folder = Folder::new("peers-in-turn");
+    let table = "CREATE TABLE notes (id int PRIMARY KEY, n bigint) WITH (sync = 'peers')";
+    let [a, b] = pair(&folder, table).await;
+    connect(&a, &b, "notes").await;
+    a.run("INSERT INTO notes VALUES (1, 10), (2, 0)").await;
+    b.wait_for(ROWS, "(1,10) (2,0)").await;
+    let convert = "ALTER TABLE notes SET (sync_counters = 'n')";
+    let add = "UPDATE notes SET n = n + 1";
+    for (node, sql) in [
+        (&a, convert),
+        (&a, add),
+        (&b, "UPDATE notes SET n = n + 100"),
+        (&b, convert),
+        (&b, add),
+    ] {
+        node.run(sql).await;
+    }
+    for node in [&a, &b] {
+        node.wait_for(ROWS, "(1,112) (2,102)").await;
+    }
+}
+
+#[tokio::test]
+async fn a_table_that_was_written_without_the_option_is_not_shared_again_unasked() {
+    let folder = Folder::new("peers-return");
+    let [a, b] = pair(&folder, NOTES).await;
+    let (leave, share) = (
+        "ALTER TABLE notes RESET (sync)",
+        "ALTER TABLE notes SET (sync = 'peers')",
+    );
+    a.run("INSERT INTO notes VALUES (1, 'shared')").await;
+    for is_written in [false, true] {
+        a.pull_from(&b, "notes").await;
+        a.run(leave).await;
+        if is_written {
+            a.run("UPDATE notes SET a = 'alone'").await;
+            let error = a.client.batch_execute(share).await.expect_err(share);
+            assert_eq!(error.code().map(|own| own.code()), Some("55000"));
+            a.run(leave).await;
+        }
+        a.run(share).await;
     }
 }
 
@@ -387,8 +563,13 @@ async fn a_node_that_is_rolled_back_in_place_loses_no_write() {
     shell(
         r#"mv "$0/manifest" "$1.kept"; cat "$1/manifest" > "$1.kept"; mv "$1.kept" "$1/manifest"; rm -r "$0"; mv "$1" "$0""#,
     );
-    let a = Node::start(&data, 1).await;
-    a.run("UPDATE notes SET a = 'late', n = n + 100").await;
+    let mut a = Node::start(&data, 1).await;
+    // These are more runs than a node keeps apart once it has pulled from its peers.
+    for _ in 0..20 {
+        a.run("UPDATE notes SET a = 'late', n = n + 5").await;
+        a.server.kill();
+        a = Node::start(&data, 1).await;
+    }
     assert_eq!(a.value(ROWS).await, "(1,late,,101)");
     a.pull_from(&b, "notes").await;
     a.wait_for(ROWS, "(1,late,,111)").await;
@@ -411,6 +592,12 @@ async fn a_counter_stays_exact_when_the_sums_of_earlier_runs_are_compacted() {
         }
         a.server.kill();
         a = Node::start(&folder.path().join("a"), 1).await;
+        if count >= 18 {
+            // Only a node that has pulled from its peers compacts.
+            a.pull_from(&b, "notes").await;
+            a.wait_for("SELECT synced_at IS NOT NULL FROM ndb_peers", "t")
+                .await;
+        }
         a.run("UPDATE notes SET n = n + 1").await;
     }
     b.run("UPDATE notes SET n = n + 100").await;

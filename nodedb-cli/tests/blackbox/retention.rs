@@ -1,6 +1,7 @@
-//! The retention of time series that belong to different roles.
+//! What deletes old rows and the files of former cold tables, and whom it asks first.
 
 use crate::cluster::until;
+use crate::damage::ndb;
 use crate::load::rows;
 use crate::server::{Folder, Server, serving};
 
@@ -29,4 +30,128 @@ async fn a_slow_deletion_delays_only_the_tables_of_its_owner() {
     }
     until(&server, "SELECT count(*) FROM slow", "1").await;
     assert!(server.terminate().success());
+}
+
+#[tokio::test]
+async fn retention_waits_for_an_aggregate_also_across_a_kill() {
+    let folder = Folder::new("retention-waits");
+    let start = || Server::launch(&mut serving(folder.path(), &[])).expect("it starts");
+    let server = start();
+    let client = server.connect().await;
+    let series = "(at timestamptz NOT NULL) WITH (engine = 'timeseries', time_column = 'at')";
+    for sql in [
+        &format!("CREATE TABLE read {series}; CREATE TABLE unread {series}"),
+        "CREATE MATERIALIZED VIEW days WITH (incremental) AS SELECT time_bucket('1 day', at), count(*) FROM read GROUP BY 1",
+        "ALTER CONSUMER days PAUSE",
+        "INSERT INTO read SELECT '2001-01-01' FROM generate_series(1, 500)",
+        "ALTER TABLE read SET (retention = '1 second'); ALTER TABLE unread SET (retention = '1 second')",
+    ] {
+        rows(&client, sql).await;
+    }
+    // The job visits all tables of an owner in turn.
+    for _ in 0..2 {
+        rows(&client, "INSERT INTO unread VALUES ('2001-01-01')").await;
+        until(&server, "SELECT count(*) FROM unread", "0").await;
+    }
+    until(&server, "SELECT count(*) FROM read", "500").await;
+    server.kill();
+    let server = start();
+    rows(&server.connect().await, "ALTER CONSUMER days RESUME").await;
+    until(&server, "SELECT count(*) FROM read", "0").await;
+    let sum = "SELECT sum(count) FROM days";
+    until(&server, &format!("WAIT FOR CONSUMER days; {sum}"), "500").await;
+    rows(&server.connect().await, "REFRESH MATERIALIZED VIEW days").await;
+    until(&server, sum, "500").await;
+}
+
+#[tokio::test]
+async fn maintaining_partitions_beside_another_session_succeeds() {
+    let folder = Folder::new("maintain-twice");
+    let server = Server::launch(&mut serving(folder.path(), &[])).expect("it starts");
+    let (one, other) = (server.connect().await, server.connect().await);
+    for sql in [
+        "CREATE TABLE t (at date NOT NULL) PARTITION BY RANGE (at) WITH (period = '1 day')",
+        "CREATE PARTITIONS OF t FROM ('2001-01-01') TO ('2001-01-20')",
+        "ALTER TABLE t SET (retention = '1 year')",
+    ] {
+        rows(&one, sql).await;
+    }
+    let maintain = "MAINTAIN PARTITIONS OF t";
+    tokio::join!(rows(&one, maintain), rows(&other, maintain));
+    let left = "SELECT count(*) FROM pg_class WHERE relname LIKE 't_2001%'";
+    assert_eq!(rows(&one, left).await, [[Some("0".to_owned())]]);
+}
+
+#[tokio::test]
+async fn vacuum_full_erases_the_former_cold_rows_that_no_backup_needs() {
+    let folder = Folder::new("cold-erasure");
+    let [data, lake, backup] = ["data", "lake", "backup"].map(|name| folder.path().join(name));
+    let start = || Server::launch(&mut serving(&data, &[])).expect("it starts");
+    let server = start();
+    let client = server.connect().await;
+    let cold = |name: &str| {
+        format!("CREATE TABLE {name} AS SELECT 1 AS n; ALTER TABLE {name} SET TABLESPACE lake")
+    };
+    for sql in [
+        &format!(
+            "CREATE TABLESPACE lake LOCATION 'file://{}'",
+            lake.display()
+        ),
+        &cold("saved"),
+        &format!("BACKUP TO '{}'", backup.display()),
+    ] {
+        rows(&client, sql).await;
+    }
+    server.kill();
+    let server = start();
+    let client = server.connect().await;
+    for sql in [&cold("unsaved"), "DROP TABLE saved, unsaved"] {
+        rows(&client, sql).await;
+    }
+    let dated = "SELECT string_agg(table_name, ' ' ORDER BY table_name) FROM ndb_file_sets WHERE deleted_after > now()";
+    until(&server, dated, "saved unsaved").await;
+    // The snapshot of a job can delay a deletion.
+    for _ in 0..10 {
+        if rows(&client, "TABLE ndb_file_sets").await.len() == 2 {
+            rows(&client, "VACUUM FULL").await;
+        }
+    }
+    until(&server, dated, "saved").await;
+    let (is_good, said) = ndb(&["check"], &backup);
+    assert!(is_good, "{said}");
+}
+
+#[tokio::test]
+async fn schema_apply_needs_consent_for_a_setting_that_deletes() {
+    let folder = Folder::new("schema-settings");
+    let server = Server::launch(&mut serving(&folder.path().join("data"), &[])).expect("it starts");
+    let (file, url) = (
+        folder.path().join("schema.sql"),
+        format!("postgres://nodedb@{}/nodedb", server.pg),
+    );
+    let lake = folder.path().join("lake");
+    for (keep, publish, consent) in [
+        ("WITH (keep = '2 days')", "insert", None),
+        ("WITH (keep = '1 day')", "insert", Some("lake")),
+        ("WITH (keep = '3 days')", "insert, delete", None),
+        ("", "insert, delete", None),
+        ("WITH (keep = '90 days')", "insert, delete", Some("lake")),
+        ("", "insert, delete", Some("lake")),
+        ("", "delete", Some("changes")),
+    ] {
+        let text = format!(
+            "CREATE TABLESPACE lake LOCATION 'file://{}' {keep}; CREATE PUBLICATION changes WITH (publish = '{publish}');",
+            lake.display()
+        );
+        std::fs::write(&file, &text).expect("the file is written");
+        let (is_applied, said) = ndb(&["schema", "apply", "--url", &url], &file);
+        assert_eq!(is_applied, consent.is_none(), "{text}: {said}");
+        if let Some(name) = consent {
+            let (is_applied, said) = ndb(
+                &["schema", "apply", "--allow-loss", name, "--url", &url],
+                &file,
+            );
+            assert!(is_applied, "{text}: {said}");
+        }
+    }
 }

@@ -16,6 +16,7 @@ use nodedb_transaction::execute::vacuum::{self, Retained, Scope};
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::node::forks;
 use nodedb_transaction::node::space::{log_readers, sees_all_sizes};
+use nodedb_transaction::persist::sync::erased;
 use nodedb_transaction::persist::{audit, file_sets};
 use nodedb_transaction::write::audit::By;
 use nodedb_types::{Collection, Failure, Result, SqlState};
@@ -59,7 +60,7 @@ pub(super) async fn vacuum(
         if start().is_ok() {
             timed(session, deadline, vacuum::plain(worker)).await?;
             if owns_all {
-                deadline.guard(sweep::for_vacuum(worker)).await?;
+                deadline.guard(sweep::for_vacuum(worker, is_full)).await?;
             }
         } else {
             let message = "skipping VACUUM because this role has run it too often";
@@ -83,11 +84,17 @@ pub(super) async fn vacuum(
             .map(|table| Scope::Table(table.first_id()))
             .collect()
     };
-    let retained = timed(session, deadline, vacuum::full(worker, &scopes)).await?;
+    let full = async {
+        for table in tables.iter().filter(|own| own.properties.has_peers()) {
+            erased::erase_all(worker, table).await?;
+        }
+        vacuum::full(worker, &scopes).await
+    };
+    let retained = timed(session, deadline, full).await?;
     notices.extend(of_files(session, &retained));
     notices.extend(of_forks(session));
     if owns_all {
-        deadline.guard(sweep::for_vacuum(worker)).await?;
+        deadline.guard(sweep::for_vacuum(worker, is_full)).await?;
     }
     notices.extend(deadline.guard(of_file_sets(session, &scopes)).await??);
     notices.extend(deadline.guard(of_copies(session, &tables)).await??);
@@ -217,7 +224,7 @@ async fn of_file_sets(session: &Session, scopes: &[Scope]) -> Result<Vec<Failure
         (
             all.iter().any(|own| is_cold(own) && own.released.is_some()),
             "in the files of tables that were cold",
-            "They are deleted after the keep of their tablespace. The view ndb_file_sets lists them.",
+            "They are deleted after the keep of their tablespace, or when no backup needs them. The view ndb_file_sets lists them.",
         ),
         (
             !all.iter().all(is_cold),

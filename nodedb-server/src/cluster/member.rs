@@ -435,6 +435,7 @@ impl Supervisor {
         )?;
         let mut planes = Planes::open(&self.setup, data_dir)?;
         if let Err(failure) = super::require_identity(&config.data_dir, planes.source.key.as_ref())
+            .and_then(|_| crate::lake::detect_copy(&planes.node, &config.data_dir))
         {
             return planes.stop().and(Err(failure));
         }

@@ -65,6 +65,8 @@ pub struct TableProperties {
     pub clustered_on: Option<String>,
     pub storage: StorageParameters,
     pub synced: Option<Synced>,
+    /// The commit timestamp at which the table has left its peers, if it has not been shared since.
+    pub unshared_at: Option<u64>,
     pub subscribed: Option<Subscribed>,
     pub partitioning: Option<Partitioning>,
     pub partition: Option<Partition>,
@@ -139,6 +141,9 @@ pub struct Synced {
     pub retention_seconds: u64,
     /// Whether the option is `sync = 'peers'`. Other nodes can then write the table too, and its tombstones never expire.
     pub has_peers: bool,
+    /// The names that the columns of a table with peers have given up: the position of the column, the name, and the commit
+    /// timestamp of the change. They tell a column from an earlier one of its name.
+    pub former_names: Vec<(usize, String, u64)>,
 }
 
 /// Links a local table to the remote table that it replicates. All tables of one subscription have the same `id`,

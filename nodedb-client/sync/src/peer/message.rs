@@ -6,13 +6,13 @@
 //!
 //! A reply without a position has no rows, and sends the puller back to step 2.
 //!
-//! A reply is lines of JSON: a [`Reply`], and then one [`Row`](super::Row) in each line, in the order of the tables.
+//! A reply is lines of JSON: a [`Reply`], and then one [`Row`] or [`Erased`] in each line, in the order of the tables.
 
 use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
-use super::BUCKETS_MAX;
+use super::{BUCKETS_MAX, FormerName, Row};
 use crate::{Error, PULL_TABLES_MAX, PULL_WAIT_MS_MAX};
 
 /// A puller chooses the number of buckets so that each has at most about this many rows.
@@ -36,6 +36,12 @@ pub struct Wanted {
     pub key: Vec<Column>,
     /// The columns outside of the key.
     pub columns: Vec<Column>,
+    /// The commit timestamp at which the table began to be shared. It is 0 from a release that knows no [`Erased`].
+    #[serde(default)]
+    pub since: u64,
+    /// The names that its columns have given up since then.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former: Vec<FormerName>,
     /// The indexes of the `columns` that the digests cover.
     #[serde(default)]
     pub compared: Vec<usize>,
@@ -86,7 +92,7 @@ pub struct Offered {
     /// Why the table is left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// A wanted column that is left out because it has another type there, or is a counter on one node only.
+    /// A wanted column that is left out because it has another type there, is a counter on one node only, or is another column.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub differing: Option<usize>,
     /// The number of its lines.
@@ -98,6 +104,32 @@ pub struct Offered {
 pub struct Reply {
     pub position: Option<String>,
     pub tables: Vec<Offered>,
+}
+
+/// A tombstone that has only a hash of its key. It is sent only when digests differ.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Erased {
+    /// The key's bucket among [`BUCKETS_MAX`], and a cryptographic hash of the key.
+    #[serde(rename = "e")]
+    pub id: (u32, u128),
+    /// Its key is empty.
+    #[serde(rename = "r")]
+    pub row: Row,
+}
+
+impl Erased {
+    /// Whether a line of a reply has such a tombstone.
+    pub fn is_line(line: &[u8]) -> bool {
+        line.starts_with(br#"{"e":"#)
+    }
+
+    /// Returns the tombstone with its key.
+    pub fn with_key(&self, key: Vec<String>) -> Row {
+        Row {
+            key,
+            ..self.row.clone()
+        }
+    }
 }
 
 /// For each bucket of a table, the sum of the hashes of its rows and tombstones. The low bits of a key's hash select its

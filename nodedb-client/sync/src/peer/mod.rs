@@ -6,10 +6,13 @@
 //! | `row` | the state of a row as peers exchange it, and its merge |
 //! | `tallies` | the sums of a counter, and their compaction |
 //! | `stamps` | the part of that state which a node stores beside the row, and what a local write does to it |
+//! | `columns` | which columns of one name are not the same column |
 //! | `message` | the request of a pull, and its reply |
 //!
-//! The merge is commutative, associative and idempotent. So nodes that have received the same writes have the same rows.
+//! The merge is commutative and idempotent, and nodes that pull from each other reach one state. It is also associative, unless
+//! a deletion has seen only some of the inserts of a key.
 
+mod columns;
 mod message;
 mod row;
 mod stamps;
@@ -18,10 +21,11 @@ mod tallies;
 mod tests;
 mod vector;
 
-pub use message::{Column, Digests, Offered, Reply, Request, Wanted};
+pub use columns::FormerName;
+pub use message::{Column, Digests, Erased, Offered, Reply, Request, Wanted};
 pub use row::{Cell, Counter, Loss, Plain, Row};
 pub use stamps::{Addition, Stamps, Write};
-pub use tallies::{Tally, writer_id};
+pub use tallies::{RUNS_KEPT, RUNS_KEPT_UNSYNCED, Tally, writer_id};
 pub use vector::{Stamp, Vector};
 
 /// Identifies the copy of a table in which a write was made, and the run of its node. See [`writer_id`].

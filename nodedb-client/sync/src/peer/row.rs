@@ -2,9 +2,10 @@
 //!
 //! | part | merge |
 //! |---|---|
-//! | [`Row::life`] | the larger one wins, with its cells |
-//! | [`Cell::Value`] | the largest time, writer and value wins |
-//! | [`Cell::Counter`] | for each writer the later sum wins, and the sums add up |
+//! | [`Row::inserts`] | the union, without the deleted ones. A copy whose inserts are all deleted loses its cells. |
+//! | [`Row::life`] | the larger one, plus one if that would not say whether the row exists. It decides for a row without inserts. |
+//! | [`Cell::Value`] | a write that no deletion has seen wins, and then the largest time, writer and value |
+//! | [`Cell::Counter`] | for each writer the later sum wins. The sums that no deletion has seen add up. |
 //! | [`Row::time_us`], [`Row::deleted`] | the maximum |
 
 use std::cmp::Reverse;
@@ -34,6 +35,9 @@ pub struct Counter {
     /// The part of the value that no writer has added, such as the value from before sync.
     #[serde(rename = "b")]
     pub base: Option<i128>,
+    /// When the base was last written, while the column was no counter on some node. It is 0 if it never was.
+    #[serde(rename = "w", default, skip_serializing_if = "is_zero")]
+    pub written_us: u64,
     /// The age of the base, as a commit timestamp: when its table began to be shared. Zero, NULL and a default that a node
     /// has filled in get their age with the first addition, and have none before.
     #[serde(rename = "s")]
@@ -42,16 +46,20 @@ pub struct Counter {
     pub tallies: BTreeMap<Writer, Tally>,
 }
 
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 impl Counter {
     pub fn value(&self) -> Option<i128> {
         let sums = self.tallies.values().map(|tally| tally.1);
         self.base.map(|base| sums.fold(base, i128::saturating_add))
     }
 
-    /// Orders the bases of two copies. A copy that was loaded from a dump has the additions of the original in its base.
-    /// They must not count twice, so the older base wins.
-    fn rank(&self) -> (Option<Reverse<u64>>, Option<i128>) {
-        (self.since.map(Reverse), self.base)
+    /// Orders the bases of two copies. The later write wins, as in any column. A copy that was loaded from a dump has the
+    /// additions of the original in its base. They must not count twice, so among unwritten bases the older one wins.
+    fn rank(&self) -> (u64, Option<Reverse<u64>>, Option<i128>) {
+        (self.written_us, self.since.map(Reverse), self.base)
     }
 
     fn stamps(&self) -> impl Iterator<Item = Stamp> {
@@ -60,7 +68,7 @@ impl Counter {
 
     fn merge(&mut self, other: &Counter) -> Result<(), Error> {
         if other.rank() > self.rank() {
-            (self.base, self.since) = (other.base, other.since);
+            (self.base, self.written_us, self.since) = (other.base, other.written_us, other.since);
         }
         tallies::merge(&mut self.tallies, &other.tallies)
     }
@@ -94,19 +102,22 @@ impl Cell {
     }
 
     /// Merges another copy of the cell into this one. Returns the value that loses, if the winner has not replaced it.
-    fn merge(&mut self, other: &Cell) -> Result<Option<(Stamp, Plain)>, Error> {
+    fn merge(&mut self, other: &Cell, deleted: &Vector) -> Result<Option<(Stamp, Plain)>, Error> {
         let (own, theirs) = match (&mut *self, other) {
             (Cell::Counter(own), Cell::Counter(theirs)) => return own.merge(theirs).map(|()| None),
-            (Cell::Value(a, b, c), Cell::Value(x, y, z)) => ((*a, &*b, &*c), (*x, y, z)),
+            (Cell::Value(a, b, c), Cell::Value(x, y, z)) => (
+                (!deleted.has(*a), *a, &*b, &*c),
+                (!deleted.has(*x), *x, y, z),
+            ),
             _ => return Ok(None),
         };
         let is_replaced = theirs > own;
-        let ((lost, text, _), (won, winner, replaced)) = (own.min(theirs), own.max(theirs));
+        let ((_, lost, text, _), (_, won, winner, replaced)) = (own.min(theirs), own.max(theirs));
         let is_conflict = if lost == won {
             // Two values from before sync. The node that has the loser lists it.
             is_replaced && text.is_some()
         } else {
-            lost.1 != won.1 && !replaced.has(lost)
+            lost.1 != won.1 && !replaced.has(lost) && !deleted.has(lost)
         };
         let loss = (is_conflict && text != winner).then(|| (lost, Plain::Text(text.clone())));
         if is_replaced {
@@ -133,7 +144,7 @@ pub struct Row {
     /// The primary key, in the text format.
     #[serde(rename = "k")]
     pub key: Vec<String>,
-    /// The number of inserts and deletions of the key. The row exists if it is odd.
+    /// It grows with each insert and deletion of the key. The row exists if it is odd.
     #[serde(rename = "n")]
     pub life: u64,
     /// The time of the last write of the row.
@@ -142,6 +153,10 @@ pub struct Row {
     /// The writes that the deletions of the key have seen.
     #[serde(rename = "d", default, skip_serializing_if = "Vector::is_empty")]
     pub deleted: Vector,
+    /// The inserts of the key that no deletion has seen. A row from before sync has none, and neither has one that a release
+    /// without this field has written.
+    #[serde(rename = "i", default, skip_serializing_if = "Vector::is_empty")]
+    pub inserts: Vector,
     /// Empty for a tombstone.
     #[serde(rename = "c")]
     pub cells: Vec<Cell>,
@@ -168,8 +183,9 @@ impl Row {
                 check_writers(&own.tallies).is_ok()
                     && match own.since {
                         Some(_) => own.base.is_some(),
-                        None => own.tallies.is_empty(),
+                        None => own.tallies.is_empty() && own.written_us == 0,
                     }
+                    && own.written_us <= self.time_us
                     && own.tallies.values().all(is_tally)
                     && (own.base).map_or(own.tallies.is_empty(), |base| {
                         is_within(base, value_max.saturating_mul(2))
@@ -182,6 +198,8 @@ impl Row {
             && (1..=number_max).contains(&self.life)
             && self.time_us <= number_max
             && self.deleted.is_within(self.time_us)
+            && self.inserts.is_within(self.time_us)
+            && (self.exists() || self.inserts.is_empty())
             && self.cells.iter().zip(counters).all(is_valid)
         {
             Ok(())
@@ -190,32 +208,73 @@ impl Row {
         }
     }
 
+    /// Makes a tombstone without stamps remove only the rows without inserts. The stamp belongs to no writer.
+    pub fn mark_exact(&mut self) {
+        if self.deleted.is_empty() {
+            self.deleted.extend([Stamp(self.time_us, 0)]);
+        }
+    }
+
+    /// Whether this row exists, and the deletions in `other` have not removed it.
+    pub fn survives(&self, other: &Row) -> bool {
+        let is_earlier = self.life < other.life;
+        // The lives decide where the stamps cannot tell what a deletion has seen.
+        let is_deleted = |insert: Stamp| {
+            other.deleted.has(insert)
+                || is_earlier
+                    && (other.deleted.is_empty() || other.deleted.may_have_forgotten(insert))
+        };
+        if self.inserts.is_empty() {
+            self.exists() && !is_earlier
+        } else {
+            !self.inserts.stamps().all(is_deleted)
+        }
+    }
+
     /// Merges another copy of the row into this one. Returns the values of either copy that lose to a write which had not
     /// seen them. Fails with 54000 if a counter would have too many writers. The row must then be discarded.
     pub fn merge(&mut self, other: &Row) -> Result<Vec<Loss>, Error> {
-        let mut losses = Vec::new();
-        if self.life < other.life {
-            losses = self.deleted_by(other);
-            self.life = other.life;
-            self.cells.clone_from(&other.cells);
-        } else if self.life > other.life {
-            losses = other.deleted_by(self);
-        } else {
+        let (keeps_own, keeps_theirs) = (self.survives(other), other.survives(self));
+        let (mut losses, mut deleted) = (Vec::new(), self.deleted.clone());
+        deleted.extend(other.deleted.stamps());
+        if !keeps_theirs {
+            losses.extend(other.deleted_by(self));
+            deleted.extend(other.inserts.stamps());
+        }
+        if !keeps_own {
+            losses.extend(self.deleted_by(other));
+            deleted.extend(self.inserts.stamps());
+            self.cells.clear();
+        }
+        if keeps_own && keeps_theirs {
             for (cell, (own, theirs)) in self.cells.iter_mut().zip(&other.cells).enumerate() {
-                losses.extend(own.merge(theirs)?.map(|(stamp, value)| Loss {
+                losses.extend(own.merge(theirs, &deleted)?.map(|(stamp, value)| Loss {
                     cell,
                     value,
                     stamp,
                     is_deleted: false,
                 }));
             }
+        } else if keeps_theirs {
+            self.cells.clone_from(&other.cells);
         }
-        self.time_us = self.time_us.max(other.time_us);
-        self.deleted.extend(other.deleted.stamps());
+        for cell in &mut self.cells {
+            if let Cell::Counter(counter) = cell {
+                (counter.tallies).retain(|writer, tally| !deleted.has(Stamp(tally.0, *writer)));
+            }
+        }
+        self.life = self.life.max(other.life);
+        self.life += u64::from(self.exists() != (keeps_own || keeps_theirs));
+        self.inserts.extend(other.inserts.stamps());
+        self.inserts.subtract(&deleted);
+        if !self.exists() {
+            self.inserts = Vector::default();
+        }
+        (self.time_us, self.deleted) = (self.time_us.max(other.time_us), deleted);
         Ok(losses)
     }
 
-    /// Returns the values of this row that the deletions in `winner`, a later life of its key, have not seen.
+    /// Returns the values of this row that the deletions in `winner`, which have removed it, have not seen.
     pub fn deleted_by(&self, winner: &Row) -> Vec<Loss> {
         let is_unseen = |stamp: &Stamp| !winner.deleted.has(*stamp);
         let loss = |(at, cell): (usize, &Cell)| {

@@ -21,6 +21,8 @@ pub struct Addition {
     pub since: u64,
     /// The present commit timestamp, which replaces `since` if the counter has a default that was filled in.
     pub now: u64,
+    /// How many of the node's runs keep their own sums.
+    pub runs_kept: usize,
 }
 
 /// A local write of one row.
@@ -47,12 +49,18 @@ pub struct Stamps {
     is_inserted: bool,
     #[serde(rename = "d", default, skip_serializing_if = "Vector::is_empty")]
     deleted: Vector,
+    /// See [`Row::inserts`].
+    #[serde(rename = "b", default, skip_serializing_if = "Vector::is_empty")]
+    inserts: Vector,
     /// The last write of each column, with the writes that it has replaced. No column is in two of them.
     #[serde(rename = "w", default, skip_serializing_if = "Vec::is_empty")]
     writes: Vec<(Stamp, Vector, Vec<Field>)>,
     /// For each counter its [`Counter::since`] and its sums. They stay while the column is no counter.
     #[serde(rename = "s", default, skip_serializing_if = "BTreeMap::is_empty")]
     tallies: BTreeMap<Field, (u64, BTreeMap<Writer, Tally>)>,
+    /// For each counter its [`Counter::written_us`], unless that is 0.
+    #[serde(rename = "a", default, skip_serializing_if = "BTreeMap::is_empty")]
+    bases: BTreeMap<Field, u64>,
     /// The key of a tombstone, which has no row to take it from.
     #[serde(rename = "k", default, skip_serializing_if = "Vec::is_empty")]
     key: Vec<String>,
@@ -75,6 +83,7 @@ impl Stamps {
             life: self.life.next_multiple_of(2),
             time_us: self.time_us,
             deleted: self.deleted.clone(),
+            inserts: Vector::default(),
             cells: Vec::new(),
         }
     }
@@ -102,12 +111,15 @@ impl Stamps {
                 Cell::Value(stamp, text, replaced)
             }
             Plain::Count(value) => {
+                let written_us = value.map_or(0, |_| self.written_us(field));
                 let tallies = self.tallies.get(&field).filter(|_| value.is_some());
                 let (since, tallies) = match tallies {
                     Some((since, tallies)) => (Some(*since), tallies.clone()),
                     None => (
                         value
-                            .filter(|own| *own != 0 && !self.is_filled(field, filled))
+                            .filter(|own| {
+                                written_us > 0 || *own != 0 && !self.is_filled(field, filled)
+                            })
                             .map(|_| since),
                         BTreeMap::new(),
                     ),
@@ -116,6 +128,7 @@ impl Stamps {
                 let base = value.map(|value| sums.fold(value, i128::saturating_sub));
                 Cell::Counter(Counter {
                     base,
+                    written_us,
                     since,
                     tallies,
                 })
@@ -126,6 +139,7 @@ impl Stamps {
             life: self.life | 1,
             time_us: self.time_us,
             deleted: self.deleted.clone(),
+            inserts: self.inserts.clone(),
             cells: values.into_iter().map(cell).collect(),
         }
     }
@@ -139,6 +153,7 @@ impl Stamps {
         self.life = row.life;
         self.time_us = row.time_us;
         self.deleted.clone_from(&row.deleted);
+        self.inserts.clone_from(&row.inserts);
         if !row.exists() {
             self.key.clone_from(&row.key);
         }
@@ -149,6 +164,7 @@ impl Stamps {
                 Cell::Counter(counter) => {
                     let stored = |since| (*field, (since, counter.tallies.clone()));
                     self.tallies.extend(counter.since.map(stored));
+                    self.note_base(*field, counter.written_us);
                 }
             }
         }
@@ -157,6 +173,17 @@ impl Stamps {
     fn write_of(&self, field: Field) -> Option<(Stamp, Vector)> {
         let write = self.writes.iter().find(|(.., all)| all.contains(&field));
         write.map(|(stamp, replaced, _)| (*stamp, replaced.clone()))
+    }
+
+    /// The time of the last write of a column that was no addition, or 0.
+    fn written_us(&self, field: Field) -> u64 {
+        let written_us = self.write_of(field).map_or(0, |(stamp, _)| stamp.0);
+        written_us.max(self.bases.get(&field).copied().unwrap_or(0))
+    }
+
+    fn note_base(&mut self, field: Field, written_us: u64) {
+        self.bases
+            .extend((written_us > 0).then_some((field, written_us)));
     }
 
     /// Whether a column has a default that nobody has written. `filled` is as in [`Stamps::present`].
@@ -186,6 +213,7 @@ impl Stamps {
 
     /// Notes that a deletion has seen all writes of the present life.
     fn note_deleted(&mut self) {
+        self.deleted.extend(self.inserts.stamps());
         for (stamp, replaced, _) in &self.writes {
             self.deleted.extend(replaced.stamps().chain([*stamp]));
         }
@@ -209,10 +237,15 @@ impl Stamps {
         let time_us = now_us.max(self.time_us + 1);
         self.time_us = time_us;
         match write.op {
-            Op::Insert => self.begin_life(self.life.next_multiple_of(2) + 1),
+            Op::Insert => {
+                self.begin_life(self.life.next_multiple_of(2) + 1);
+                self.inserts.extend([Stamp(time_us, write.writer)]);
+            }
             Op::Update => self.life |= 1,
             Op::Delete => {
                 self.note_deleted();
+                // A deletion without any stamp would remove the inserts that it has not seen.
+                self.deleted.extend([Stamp(time_us, write.writer)]);
                 self.begin_life((self.life | 1) + 1);
                 self.key.clone_from(&write.key);
             }
@@ -234,11 +267,12 @@ impl Stamps {
             } else {
                 addition.since
             };
+            self.note_base(addition.field, self.written_us(addition.field));
             self.forget_writes(&[addition.field]);
             let first = || (since, BTreeMap::new());
             let (_, sums) = self.tallies.entry(addition.field).or_insert_with(first);
             let (added, max) = (Tally(time_us, addition.amount), sum_max(addition.value_max));
-            tallies::add(sums, write.writer, added, max)?;
+            tallies::add(sums, write.writer, added, max, addition.runs_kept)?;
         }
         Ok(())
     }

@@ -5,8 +5,8 @@
 //! [`RUNS_KEPT`] into one, under the id of the node itself. The time of that sum is that of the last addition in it, and a
 //! merge drops the node's other sums up to that time.
 //!
-//! Compaction is exact if the node has all of its own additions up to that time. A node that was rolled back must
-//! therefore pull them before it has added to the counter in [`RUNS_KEPT`] further runs.
+//! Compaction is exact if the node has all of its own additions up to that time. A node that was rolled back lacks
+//! some, so it keeps [`RUNS_KEPT_UNSYNCED`] runs until it has pulled from its peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,9 @@ use super::{WRITERS_MAX, Writer};
 use crate::Error;
 
 /// How many runs of one node keep their own sums in a counter.
-pub(super) const RUNS_KEPT: usize = 16;
+pub const RUNS_KEPT: usize = 16;
+/// How many do so while the node may lack sums of its own.
+pub const RUNS_KEPT_UNSYNCED: usize = 1024;
 /// The most sums in a counter. Each node has room for the runs that a rollback has made it forget.
 const TALLIES_MAX: usize = 2 * RUNS_KEPT * WRITERS_MAX;
 /// The low bits of a [`Writer`] identify the node, and the others its run.
@@ -57,6 +59,7 @@ pub(super) fn add(
     writer: Writer,
     Tally(time_us, amount): Tally,
     sum_max: i128,
+    runs_kept: usize,
 ) -> Result<(), Error> {
     let (node, range) = (node_of(writer), -sum_max..=sum_max);
     let own = tallies.entry(writer).or_default();
@@ -70,7 +73,7 @@ pub(super) fn add(
         return Err(Error::new("22003", message));
     }
     sums.sort_unstable();
-    if let Some(&Tally(until_us, _)) = sums.iter().nth_back(RUNS_KEPT) {
+    if let Some(&Tally(until_us, _)) = sums.iter().nth_back(runs_kept) {
         sums.retain(|own| own.0 <= until_us);
         if range.contains(&total(&sums)) {
             tallies.insert(node, Tally(until_us, total(&sums)));

@@ -2,7 +2,6 @@
 
 use proptest::prelude::*;
 
-use super::tallies::RUNS_KEPT;
 use super::*;
 use crate::Op;
 
@@ -84,6 +83,7 @@ impl Node {
             amount,
             value_max: VALUE_MAX,
             now: 10 * self.writer + now_us,
+            runs_kept: RUNS_KEPT,
             since: if self.count() == Some(amount) {
                 10 * self.writer + now_us
             } else {
@@ -120,11 +120,11 @@ impl Node {
 
     fn pull(&mut self, theirs: &Row) -> Vec<Loss> {
         let mut row = self.row();
-        let life = row.life;
+        let is_new = !row.survives(theirs);
         let losses = row.merge(theirs).unwrap();
         if row != self.row() {
             self.values = (row.exists()).then(|| row.cells.iter().map(Cell::plain).collect());
-            self.stamps.store(&row, &FIELDS, row.life != life);
+            self.stamps.store(&row, &FIELDS, is_new);
         }
         assert_eq!(self.row(), row, "what is stored gives the merged state");
         losses
@@ -203,7 +203,29 @@ proptest! {
         let [a, b, c] = picks.map(|pick| pick.get(&states));
         prop_assert_eq!(&merged(a, a), a);
         prop_assert_eq!(merged(a, b), merged(b, a));
-        prop_assert_eq!(merged(&merged(a, b), c), merged(a, &merged(b, c)));
+        let (left, right) = (merged(&merged(a, b), c), merged(a, &merged(b, c)));
+        prop_assert_eq!((left.exists(), &left.inserts), (right.exists(), &right.inserts));
+        if left.deleted.is_empty() {
+            prop_assert_eq!(left, right);
+        }
+    }
+
+    #[test]
+    fn a_deletion_removes_only_the_inserts_that_it_has_seen(history in histories(4)) {
+        let mut nodes = Vec::from_iter((1..).take(NODES).map(Node::new));
+        // For each node, the numbers of the inserts that it has received, and of those that it knows to be deleted.
+        let mut known = vec![[0_u64; 2]; NODES];
+        for (number, step) in history.into_iter().enumerate() {
+            let at = step.0;
+            match step.2 {
+                Step::Write(..) if nodes[at].values.is_none() => known[at][0] |= 1 << number,
+                Step::Write(..) => {}
+                Step::Delete => known[at][1] = known[at][0],
+                Step::Pull(from) => known[at] = [0, 1].map(|set| known[at][set] | known[from][set]),
+            }
+            play(&mut nodes, &vec![step]);
+            prop_assert_eq!(nodes[at].values.is_some(), known[at][0] != known[at][1]);
+        }
     }
 
     #[test]
@@ -393,6 +415,7 @@ fn the_rows_of_a_peer_are_bounded() {
         |row| {
             row.cells[2] = Cell::Counter(Counter {
                 base: Some(0),
+                written_us: 0,
                 since: Some(0),
                 tallies: [(1, Tally(5, i128::MIN))].into(),
             });

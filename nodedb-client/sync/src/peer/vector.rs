@@ -1,4 +1,4 @@
-//! Stamps of writes, and version vectors. The vectors never decide a merge. They only tell which losses are conflicts.
+//! Stamps of writes, and version vectors. They tell which inserts a deletion has seen, and which losses are conflicts.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +32,16 @@ impl Vector {
     /// Whether the write is in the set. A value from before sync is in every set.
     pub fn has(&self, Stamp(time_us, writer): Stamp) -> bool {
         time_us <= self.0.get(&writer).copied().unwrap_or(0)
+    }
+
+    /// Whether the write is so old that the vector may have had it, and dropped its writer.
+    pub fn may_have_forgotten(&self, stamp: Stamp) -> bool {
+        self.0.len() == ENTRIES_MAX && self.stamps().all(|own| stamp < own)
+    }
+
+    /// Removes the writes that `other` has.
+    pub fn subtract(&mut self, other: &Vector) {
+        (self.0).retain(|writer, time_us| !other.has(Stamp(*time_us, *writer)));
     }
 
     pub fn stamps(&self) -> impl Iterator<Item = Stamp> {

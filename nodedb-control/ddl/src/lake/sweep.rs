@@ -3,10 +3,13 @@
 //! A folder takes these steps. The first and the last are durable, so a crash or a failover only delays the others.
 //!
 //! 1. It is *released* when no transaction holds it, and no table and no Iceberg snapshot names it. That is final.
-//! 2. Cold rows wait until all older MVCC snapshots on all nodes have ended, and for the tablespace's `keep`.
+//! 2. Cold rows wait until all older MVCC snapshots on all nodes have ended, and for the tablespace's `keep`. Without
+//!    that option they also wait for the [`backups`] that name them.
 //! 3. Its files are deleted, if this node's id has written them.
 //! 4. Its row is deleted. A write that never committed may still be uploading, on a thread or on a former leader. So its
 //!    row stays for [`LATE_UPLOAD_US`], and step 3 is repeated meanwhile.
+
+mod backups;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -20,6 +23,7 @@ use nodedb_transaction::catalog::directory::State;
 use nodedb_transaction::catalog::file_set::{Entry, keep_name};
 use nodedb_transaction::catalog::system::{COUNTERS, FILE_SETS};
 use nodedb_transaction::node::ledger::{Progress, Retry};
+use nodedb_transaction::node::space::default_keep_seconds;
 use nodedb_transaction::node::{Counters, Node, Worker};
 use nodedb_transaction::persist::{file_sets, store};
 use nodedb_types::wall_time::Downtime;
@@ -38,15 +42,29 @@ const SEARCH_NS: u64 = 60_000_000_000;
 /// How long `VACUUM` waits for its sweep, because it must not depend on the store (O1).
 const VACUUM_WAIT_NS: u64 = 5_000_000_000;
 
+/// What has started a sweep.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Job,
+    Vacuum,
+    /// Cold rows that have no copy then do not wait for the default `keep`.
+    VacuumFull,
+}
+
 /// Runs a sweep for the background job.
 pub async fn run(worker: &Rc<Worker>, must_stop: &dyn Fn() -> bool) -> Result<()> {
     let mut progress = worker.node.ledger.sweeping.lock().await;
-    sweep(worker, &mut progress, false, must_stop).await
+    sweep(worker, &mut progress, Cause::Job, must_stop).await
 }
 
 /// Runs a sweep for `VACUUM`, also for folders whose last deletion has failed. The sweep goes on in the background if it
 /// takes long. It does nothing on a follower, or while the jobs of a restored copy are held.
-pub fn for_vacuum(worker: &Rc<Worker>) -> LocalBoxFuture<'_, ()> {
+pub fn for_vacuum(worker: &Rc<Worker>, is_full: bool) -> LocalBoxFuture<'_, ()> {
+    let cause = if is_full {
+        Cause::VacuumFull
+    } else {
+        Cause::Vacuum
+    };
     Box::pin(async move {
         let node = &worker.node;
         if node.is_following() || node.sessions.consumers.held.database().is_some() {
@@ -61,7 +79,7 @@ pub fn for_vacuum(worker: &Rc<Worker>) -> LocalBoxFuture<'_, ()> {
             };
             let must_stop = || own.node.shutdown.has_begun();
             // The job meets the same failure, and logs it. `VACUUM` may have stopped waiting.
-            let _ = done.send(sweep(&own, &mut progress, true, &must_stop).await);
+            let _ = done.send(sweep(&own, &mut progress, cause, &must_stop).await);
         }));
         let until_ns = worker.runtime.now_ns() + VACUUM_WAIT_NS;
         runtime::until(&*worker.runtime, Some(until_ns), ended).await;
@@ -72,13 +90,15 @@ pub fn for_vacuum(worker: &Rc<Worker>) -> LocalBoxFuture<'_, ()> {
 async fn sweep(
     worker: &Rc<Worker>,
     progress: &mut Progress,
-    is_hurried: bool,
+    cause: Cause,
     must_stop: &dyn Fn() -> bool,
 ) -> Result<()> {
-    let ledger = &worker.node.ledger;
+    let (ledger, is_hurried) = (&worker.node.ledger, cause != Cause::Job);
+    disown_copied(worker).await?;
     let Some(entries) = read(worker, progress, is_hurried).await? else {
         return Ok(());
     };
+    backups::note(worker, &entries).await?;
     let own = entries
         .iter()
         .filter(|entry| ledger.owns(entry) && !is_closed(&worker.node, entry));
@@ -86,7 +106,8 @@ async fn sweep(
     let bytes = released.iter().map(|entry| entry.bytes()).sum();
     ledger.released_bytes.store(bytes, Relaxed);
     let (mut outcome, mut failed) = (Ok(()), BTreeSet::new());
-    let mut due = deletable(&worker.node, &released)?;
+    let mut due = deletable(&worker.node, &released, cause)?;
+    backups::keep_named(worker, &entries, &mut due).await?;
     progress.is_waiting = (released.iter()).any(|own| is_due_soon(&worker.node, own, progress));
     let (now_ns, retries) = (worker.runtime.now_ns(), &mut progress.retries);
     let is_paused = |retry: &Retry| retry.due_ns > now_ns && !is_hurried;
@@ -111,6 +132,29 @@ async fn sweep(
     outcome
 }
 
+/// Marks the folders that a copied node of a cluster has found in its ledger as inherited (O4). That is a replicated write, so
+/// it also holds for the nodes that join the copy.
+async fn disown_copied(worker: &Worker) -> Result<()> {
+    let node = &worker.node;
+    let Some(copied) = (node.space.copied.get()).filter(|own| !own.is_handled.load(SeqCst)) else {
+        return Ok(());
+    };
+    let (own_since, mut rows) = (
+        node.clock.own_times().0.first().map(|own| own.first),
+        Vec::new(),
+    );
+    for mut entry in file_sets::read_all(worker).await? {
+        if node.ledger.owns(&entry) && own_since.is_none_or(|since| entry.begun < since) {
+            entry.writer = !entry.writer;
+            rows.push(entry.to_row()?);
+        }
+    }
+    store::put_all(worker, FILE_SETS, &rows).await?;
+    (copied.note_handled)()?;
+    copied.is_handled.store(true, SeqCst);
+    Ok(())
+}
+
 /// Whether a folder belongs to a database that another group may have taken over, together with its files (G2).
 fn is_closed(node: &Node, entry: &Entry) -> bool {
     let placement = node.catalogs.shared().directory().placement(entry.database);
@@ -127,7 +171,10 @@ async fn read(
     let ended_holds = Some(node.ledger.ended_holds.load(SeqCst));
     let versions = node.catalogs.all().into_iter().map(|own| own.version());
     let version = versions.max().unwrap_or_default();
-    let is_due = is_hurried || version != progress.catalog_version || now_ns >= progress.due_ns;
+    let is_due = is_hurried
+        || version != progress.catalog_version
+        || now_ns >= progress.due_ns
+        || node.monitor.backups.has_news.load(SeqCst);
     if node.ledger.setup.get().is_none() {
         Ok(None)
     } else if ended_holds != progress.ended_holds || progress.has_rows && is_due {
@@ -223,7 +270,9 @@ fn has_aged(node: &Node, at: CommitTs, age_us: i64) -> bool {
 
 /// Whether a released folder may become due before the next search, which finds the others.
 fn is_due_soon(node: &Node, entry: &Entry, progress: &Progress) -> bool {
-    let kept = entry.released.zip(entry.kept_us());
+    // The default is long, and a backup can hold its files for much longer.
+    let kept_us = entry.kept_us(0).filter(|_| !backups::has_default(entry));
+    let kept = entry.released.zip(kept_us);
     let search_us = (SEARCH_NS / 1000) as i64;
     let retry = progress.retries.get(&entry.location);
     kept.is_some_and(|(at, us)| has_aged(node, at, (us - search_us).max(0)))
@@ -231,7 +280,7 @@ fn is_due_soon(node: &Node, entry: &Entry, progress: &Progress) -> bool {
 }
 
 /// Returns those of the released `entries` whose files may be deleted now.
-fn deletable<'a>(node: &Node, entries: &[&'a Entry]) -> Result<Vec<&'a Entry>> {
+fn deletable<'a>(node: &Node, entries: &[&'a Entry], cause: Cause) -> Result<Vec<&'a Entry>> {
     let setup = node.ledger.setup()?;
     let with_time = entries.iter().filter_map(|own| Some((*own, own.released?)));
     let mut released = Vec::from_iter(with_time);
@@ -247,9 +296,13 @@ fn deletable<'a>(node: &Node, entries: &[&'a Entry]) -> Result<Vec<&'a Entry>> {
                 None => !has_aged(node, at, SILENT_NODE_US),
             })
     };
+    let default_seconds = default_keep_seconds(node);
     released.retain(|(entry, at)| {
-        let is_old = entry.kept_us().is_some_and(|us| has_aged(node, *at, us));
-        (is_old || setup.ignores_keep) && !(entry.has_cold_rows() && may_be_read(*at))
+        let is_old = (entry.kept_us(default_seconds)).is_some_and(|us| has_aged(node, *at, us));
+        let is_erased = cause == Cause::VacuumFull
+            && backups::has_default(entry)
+            && backups::is_uncopied(node, entry);
+        (is_old || is_erased || setup.ignores_keep) && !(entry.has_cold_rows() && may_be_read(*at))
     });
     Ok(released.into_iter().map(|(entry, _)| entry).collect())
 }

@@ -10,21 +10,19 @@ use nodedb_sql::sql;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_types::access::Access;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::datetime::{DAY_US, is_finite};
-use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, RelationName, Result, SqlState, Value,
-};
+use nodedb_types::datetime::is_finite;
+use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::Expr;
 
 use crate::attempt::Definition;
 use crate::change::{self, DdlContext, Outcome};
 use crate::stop::Stop;
 use crate::table::partition::aging::{
-    COLD_AFTER, Span, Step, gaps, invalid, is_aging, new_name, periods, steps, time_key, time_of,
-    upcoming,
+    COLD_AFTER, Span, Step, end_of, gaps, invalid, is_aging, new_name, periods, steps, time_key,
+    time_of, upcoming, value_of,
 };
-use crate::table::rewrite;
 use crate::table::timeseries::{self, PERIOD};
+use crate::table::{aggregates, rewrite};
 
 /// The most periods of one `CREATE PARTITIONS`. A query cannot read many more partitions.
 const PERIODS_MAX: usize = 5_000;
@@ -85,8 +83,32 @@ fn tablespace(catalog: &Snapshot) -> Result<RelationName> {
     })
 }
 
-/// Does one step for the table with the id `table`. It is skipped if it is no longer due, or would move an empty partition.
+fn skipped(why: &str) -> Result<Outcome> {
+    let notice = Failure::new(SqlState::SuccessfulCompletion, why.to_owned());
+    Ok(Outcome::Skipped(notice))
+}
+
+/// Does one step for the table with the id `table`. It is skipped if it is no longer due, would move an empty partition, or
+/// would drop rows that a view still needs.
 pub async fn run(
+    ddl: &DdlContext,
+    table: CollectionId,
+    step: Step,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let exists = |id| ddl.catalog().collection_by_id(id).is_some();
+    match (run_step(ddl, table, step, stop).await, step) {
+        // The job and `MAINTAIN PARTITIONS` can do the same step at once.
+        (Err(failure), Step::Drop(id) | Step::Move(id))
+            if failure.code() == SqlState::UndefinedTable && exists(table) && !exists(id) =>
+        {
+            skipped("the partitions were changed meanwhile")
+        }
+        (done, _) => done,
+    }
+}
+
+async fn run_step(
     ddl: &DdlContext,
     table: CollectionId,
     step: Step,
@@ -100,10 +122,6 @@ pub async fn run(
         ddl.owns(&table.access, "table", &table.name)?;
         let is_due = steps(&catalog, table, &ddl.worker().node)?.contains(&step);
         Ok::<_, Failure>(is_due.then(|| table.clone()))
-    };
-    let skipped = |why: &str| {
-        let notice = Failure::new(SqlState::SuccessfulCompletion, why.to_owned());
-        Ok(Outcome::Skipped(notice))
     };
     let Some(parent) = due()? else {
         return skipped("the partitions were changed meanwhile");
@@ -119,6 +137,13 @@ pub async fn run(
     let locked = match step {
         Step::Create(_) => table,
         Step::Drop(id) => {
+            // This waits for the views, so it comes before any lock.
+            if let Some(end_us) = end_of(&ddl.catalog(), &parent, id)? {
+                let released = aggregates::release(ddl.worker(), &parent, end_us);
+                if stop.unless(released).await?? < end_us {
+                    return skipped("a view still needs the rows of the partition");
+                }
+            }
             // The retention must not change until the commit.
             ddl.hold(table, stop).await?;
             partition(id)?.id
@@ -219,13 +244,7 @@ pub async fn create_range(
 
 /// Creates one partition of a locked table.
 async fn create(ddl: &DdlContext, table: &Collection, span: Span, stop: &mut Stop) -> Result<()> {
-    let limit = |time: i64| {
-        Sql::string(&formatted(&match key_types(table)[0].unrounded() {
-            DataType::Date => Value::Date(time.div_euclid(DAY_US) as i32),
-            DataType::Timestamp => Value::Timestamp(time),
-            _ => Value::TimestampTz(time),
-        }))
-    };
+    let limit = |time: i64| Sql::string(&formatted(&value_of(time, key_types(table)[0])));
     let name = new_name(&ddl.catalog(), table, span.0);
     let statement = sql!(
         "CREATE TABLE {} PARTITION OF {} FOR VALUES FROM ({}) TO ({})",

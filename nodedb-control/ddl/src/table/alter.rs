@@ -458,6 +458,7 @@ impl DdlContext {
         nodedb_transaction::catalog::type_use::qualify_table(&catalog, changed);
         if let Some(old) = catalog.collection_by_id(changed.id) {
             super::derived::check(self, old, changed)?;
+            super::sync::note_former_names(old, changed, || self.worker().node.clock.next().0);
             super::statistics::fit(self, old, changed)?;
         }
         let indexes = catalog.indexes_of(changed.id);

@@ -19,11 +19,12 @@ use nodedb_transaction::node::Worker;
 use nodedb_transaction::persist;
 use nodedb_transaction::persist::consumer::{Edit, Row};
 use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::arrow_map::value_at;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::partition::{Bound, Limit};
 use nodedb_types::view::Materialized;
 use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, Result, SqlState, Value, budget, key, text,
+    Collection, CollectionId, DataType, Failure, Result, RoleId, SqlState, Value, budget, key, text,
 };
 
 use super::partition::aging;
@@ -34,8 +35,6 @@ use crate::object;
 use crate::stop::Stop;
 
 const OPTION: &str = "incremental";
-/// Buckets freeze this much before retention may delete from them. It covers the time until a refresh has its snapshot.
-const FREEZE_MARGIN_US: i64 = 1_000_000;
 
 /// Records which query computed an incremental view's rows, and how retention in the source table has affected them.
 /// The consumer that updates the view stores this together with its position in the event stream.
@@ -45,8 +44,8 @@ pub struct State {
     /// shows whether the query has changed since. The special values [`State::UNPOPULATED`] and [`State::OUTDATED`] mean
     /// that the view has no data, or must be recomputed.
     pub meaning: i64,
-    /// Retention may have deleted rows older than this time from the incremental view's source table. The time is in
-    /// microseconds. It does not decrease if the retention period is extended, because deleted rows do not come back.
+    /// The buckets that begin before this time are frozen: the view no longer updates them, and retention may delete their
+    /// rows. The time is in microseconds. It does not decrease if the retention period is extended, because deleted rows do not come back.
     pub deleted_before_us: i64,
     /// The number of changes in the source table that the incremental view ignored because they came too late. The view
     /// stops updating a time bucket once the bucket is older than the source table's retention period.
@@ -80,6 +79,15 @@ impl State {
             offset: State::MEANING_OFFSET,
             to: State::OUTDATED,
             unless: State::UNPOPULATED,
+        }
+    }
+
+    /// Returns the edit of a consumer's row that freezes the buckets before a time. A batch that is running then fails to
+    /// commit.
+    pub(super) fn freeze(before_us: i64) -> Edit {
+        Edit::Raise {
+            offset: State::DELETED_BEFORE_OFFSET,
+            to: before_us,
         }
     }
 
@@ -130,16 +138,31 @@ impl Analysis {
         })
     }
 
-    /// Returns the time, in microseconds, before which retention may have deleted source rows of the incremental view. The
-    /// view's time buckets that begin earlier are frozen: they are no longer updated. `None` if no bucket is frozen. Call
-    /// it after, or just before, taking the MVCC snapshot at which the source is read.
-    pub fn frozen_before_us(&self, worker: &Worker, state: State) -> Result<Option<i64>> {
-        let Some(bucket) = &self.bucket else {
-            return Ok(None);
+    /// Returns the time, in microseconds, before which the view's buckets are frozen. `None` if no bucket is frozen.
+    pub fn frozen_before_us(&self, state: State) -> Option<i64> {
+        Some(state.deleted_before_us).filter(|us| *us > i64::MIN && self.bucket.is_some())
+    }
+
+    /// Returns the start of the bucket that has a time. It is `i64::MIN` if there is no such bucket.
+    pub(super) fn bucket_start_us(&self, worker: &Worker, time_us: i64) -> i64 {
+        let start = |bucket: &Bucket| {
+            let column = &self.query.sources[bucket.source].columns[bucket.source_column];
+            let time = aging::value_of(time_us, column.data_type);
+            let environment = worker.environment(&Arc::new(SessionInfo::new(RoleId::OWNER)));
+            aging::time_of(&bucket.start_of(&time, &environment).ok()?)
         };
-        let expired = expired_before_us(worker, &self.query.sources[bucket.source])?;
-        let before = state.deleted_before_us.max(expired);
-        Ok(Some(before).filter(|before| *before > i64::MIN))
+        let bucket = self.bucket.as_ref().filter(|_| time_us > i64::MIN);
+        bucket.and_then(start).unwrap_or(i64::MIN).min(time_us)
+    }
+
+    /// Returns the time before which whole buckets are older than the retention of their source. A change that commits from
+    /// now on is too late for them. It is `i64::MIN` without a retention.
+    pub fn expired_before_us(&self, worker: &Worker) -> Result<i64> {
+        let Some(bucket) = &self.bucket else {
+            return Ok(i64::MIN);
+        };
+        let expired_us = expired_before_us(worker, &self.query.sources[bucket.source])?;
+        Ok(self.bucket_start_us(worker, expired_us))
     }
 
     /// Builds a SQL condition that is true for the incremental view's rows whose time is before `before_us`. Such rows are
@@ -284,11 +307,8 @@ pub(super) async fn create_consumer(
 
 /// Raises [`State::deleted_before_us`] of a consumer. A batch that is running then fails to commit.
 async fn freeze(ddl: &DdlContext, id: CollectionId, before_us: i64) -> Result<()> {
-    let raise = Edit::Raise {
-        offset: State::DELETED_BEFORE_OFFSET,
-        to: before_us,
-    };
-    ddl.write(CONSUMERS, vec![raise.of(id)?]).await.map(drop)
+    let raise = State::freeze(before_us).of(id)?;
+    ddl.write(CONSUMERS, vec![raise]).await.map(drop)
 }
 
 /// Locks the row of a consumer, and reads its state as the transaction sees it.
@@ -301,37 +321,39 @@ async fn state(ddl: &DdlContext, id: CollectionId) -> Result<State> {
     Ok(State::of(&row.unwrap_or_default().position))
 }
 
-/// Saves a time series' old retention cutoff in its incremental views when the table's options change. The table must be
-/// locked. Time buckets before the cutoff stay frozen (no longer updated), because the views may have missed rows that
-/// retention deleted.
-///
-/// Fails with 2BP01 if the time column changes while a view has frozen buckets.
-pub(super) async fn keep_frozen(
+/// Returns the incremental views that may have buckets of `table`, each with its consumer. The analysis is missing for a view
+/// whose query cannot be maintained at present.
+pub(super) fn aggregates_of(
+    worker: &Worker,
+    catalog: &Arc<Snapshot>,
+    table: &Collection,
+) -> Vec<(Arc<Collection>, CollectionId, Option<Analysis>)> {
+    let reads_it = |own: &Arc<Materialized>| {
+        own.is_populated && own.reads.iter().any(|(name, _)| *name == table.name)
+    };
+    let has_buckets = |own: &Analysis| {
+        (own.bucket.as_ref()).is_some_and(|bucket| own.query.sources[bucket.source].id == table.id)
+    };
+    let aggregate = |view: &Arc<Collection>| {
+        view.materialized.as_ref().filter(|own| reads_it(own))?;
+        let (id, analysis) = (view.consumer()?, Analysis::of(worker, catalog, view).ok());
+        (analysis.as_ref().is_none_or(has_buckets)).then(|| (view.clone(), id, analysis))
+    };
+    catalog.all_collections().filter_map(aggregate).collect()
+}
+
+/// Fails with 2BP01 if the time column of a locked table changes while a view can have frozen buckets of it.
+pub(super) async fn check_time_column(
     ddl: &DdlContext,
     old: &Collection,
     new: &Collection,
 ) -> Result<()> {
-    let has_same_time = timeseries::time_column(old) == timeseries::time_column(new);
-    if has_same_time && timeseries::retention(old)? == timeseries::retention(new)? {
+    if timeseries::time_column(old) == timeseries::time_column(new) {
         return Ok(());
     }
-    let (catalog, expired_us) = (ddl.catalog(), expired_before_us(ddl.worker(), old)?);
-    for view in catalog.all_collections() {
-        let reads_it = |own: &Arc<Materialized>| {
-            own.is_populated && own.reads.iter().any(|(name, _)| *name == old.name)
-        };
-        let is_reader = view.materialized.as_ref().is_some_and(reads_it);
-        let Some(id) = view.consumer().filter(|_| is_reader) else {
-            continue;
-        };
-        // A view that is stopped may have buckets of this table too.
-        if let Ok(Analysis { query, bucket, .. }) = Analysis::of(ddl.worker(), &catalog, view)
-            && bucket.is_none_or(|bucket| query.sources[bucket.source].id != old.id)
-        {
-            continue;
-        }
-        freeze(ddl, id, expired_us).await?;
-        if !has_same_time && state(ddl, id).await?.deleted_before_us > i64::MIN {
+    let has_retention = expired_before_us(ddl.worker(), old)? > i64::MIN;
+    for (view, id, _) in aggregates_of(ddl.worker(), &ddl.catalog(), old) {
+        if has_retention || state(ddl, id).await?.deleted_before_us > i64::MIN {
             let message = format!(
                 "cannot change the time column of table \"{}\" because view \"{}\" has frozen buckets",
                 old.name, view.name
@@ -348,7 +370,7 @@ fn expired_before_us(worker: &Worker, table: &Collection) -> Result<i64> {
     let Some(retention) = timeseries::retention(table)? else {
         return Ok(i64::MIN);
     };
-    let now = (worker.node.clock).settled_after_us(retention.span(), FREEZE_MARGIN_US);
+    let now = worker.node.clock.settled_us(retention.span());
     // It fails for a retention that reaches beyond the oldest time, which deletes nothing.
     let oldest = nodedb_expr::function::add_in(&TimeZone::of_offset(0), now, retention, -1);
     Ok(oldest.unwrap_or(i64::MIN))
@@ -376,8 +398,7 @@ pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bo
     // The fill computes every key or fails, but it copies frozen buckets, which may be stale.
     let has_frozen = materialized.is_populated
         && Analysis::of(ddl.worker(), &ddl.catalog(), view)
-            .and_then(|analysis| analysis.frozen_before_us(ddl.worker(), state))
-            .is_ok_and(|before_us| before_us.is_some());
+            .is_ok_and(|analysis| analysis.frozen_before_us(state).is_some());
     if !has_frozen {
         consumer::delete_letters(ddl, id).await?;
     }
@@ -395,8 +416,26 @@ pub(super) async fn kept_by_refresh(ddl: &DdlContext, old: &Collection) -> Resul
     let Some(id) = old.consumer().filter(|_| is_populated) else {
         return Ok(None);
     };
-    let state = state(ddl, id).await?;
+    let mut state = state(ddl, id).await?;
     let analysis = Analysis::of(ddl.worker(), &ddl.catalog(), old)?;
-    let before_us = analysis.frozen_before_us(ddl.worker(), state)?;
+    // Expired buckets stay unless the source still has rows for them, even if nothing has frozen them yet.
+    let mut expired_us = analysis.expired_before_us(ddl.worker())?;
+    if let Some(bucket) = &analysis.bucket
+        && expired_us > state.deleted_before_us
+    {
+        let source = &analysis.query.sources[bucket.source];
+        let column = &source.columns[bucket.source_column];
+        let (time, table) = (Sql::name(&column.name), Sql::relation(&source.name));
+        let oldest = sql!("SELECT pg_catalog.min({}) FROM {}", time, table);
+        if let Some(row) = ddl.first_row(&source.name, &oldest).await?
+            && let Some(oldest_us) =
+                aging::time_of(&value_at(row.column(0), 0, &column.data_type.unrounded())?)
+        {
+            expired_us = expired_us.min(analysis.bucket_start_us(ddl.worker(), oldest_us));
+        }
+        freeze(ddl, id, expired_us).await?;
+        state.deleted_before_us = state.deleted_before_us.max(expired_us);
+    }
+    let before_us = analysis.frozen_before_us(state);
     Ok(before_us.map(|_| analysis.frozen(old, before_us)))
 }

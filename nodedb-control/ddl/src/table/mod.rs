@@ -1,5 +1,6 @@
 //! `CREATE TABLE` and `ALTER TABLE`.
 
+pub mod aggregates;
 pub mod alter;
 pub mod array;
 mod backfill;

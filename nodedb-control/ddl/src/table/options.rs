@@ -178,8 +178,19 @@ pub(super) async fn alter(
     given: Given,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let changed = applied(ddl, collection, given)?;
-    Box::pin(super::incremental::keep_frozen(ddl, collection, &changed)).await?;
+    let resets_sync = (given.sync.iter()).any(|(name, value)| name == "sync" && value.is_none());
+    let mut changed = applied(ddl, collection, given)?;
+    Box::pin(super::peers::check_return(
+        ddl,
+        collection,
+        &mut changed,
+        resets_sync,
+    ))
+    .await?;
+    Box::pin(super::incremental::check_time_column(
+        ddl, collection, &changed,
+    ))
+    .await?;
     if changed.key != collection.key || changed.columns != collection.columns {
         ddl.check_definitions(&changed)?;
     }

@@ -10,6 +10,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::peer::{CounterType, PEERS_VERSION};
+use nodedb_transaction::persist::changed::newest_commits;
 use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::schema::Identity;
@@ -184,6 +185,41 @@ async fn check_new_counters(ddl: &DdlContext, old: &Collection, table: &Collecti
                 format!("Each value must be a multiple of {unit}, between -{max} and {max}.");
             return Err(Failure::new(SqlState::NumericOutOfRange, message).with_detail(detail));
         }
+    }
+    Ok(())
+}
+
+/// Notes that a locked table leaves its peers, and fails with 55000 if it returns to them with rows that may have been written
+/// meanwhile. Those writes have no stamps, so the peers would overwrite them. A further `RESET (sync)` accepts that.
+pub(super) async fn check_return(
+    ddl: &DdlContext,
+    old: &Collection,
+    new: &mut Collection,
+    resets_sync: bool,
+) -> Result<()> {
+    let (worker, id) = (ddl.worker(), old.first_id());
+    let is_shared = (ddl.catalog().all_peers()).any(|own| own.tables.contains(&id));
+    if is_shared && !new.properties.has_peers() {
+        new.properties.unshared_at = Some(worker.node.clock.next().0);
+        return Ok(());
+    }
+    let is_back = new.properties.has_peers();
+    let left_at = (new.properties.unshared_at).take_if(|_| is_back || resets_sync);
+    let Some(left_at) = left_at.filter(|_| is_back) else {
+        return Ok(());
+    };
+    let committed = worker.catalog.load().collection_by_id(old.id).cloned();
+    let is_written = committed.is_none_or(|own| own.properties.unshared_at != Some(left_at))
+        || newest_commits(worker, &[old.id], worker.node.clock.now()).await?[0].0 > left_at;
+    let any = sql!("SELECT 1 FROM {} LIMIT 1", Sql::relation(&old.name));
+    if is_written && ddl.first_row(&old.name, &any).await?.is_some() {
+        let message = format!(
+            "table \"{}\" may have been written since it has left its peers",
+            old.name
+        );
+        return Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+            .with_detail("The values of the peers would replace those writes.")
+            .with_hint("Copy the changed rows aside, run RESET (sync) once more, share the table, and write them again."));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The options `sync`, `sync_counters` and `sync_retention`, and what other schema changes do to a table in sync.
+//! The options `sync`, `sync_columns`, `sync_counters` and `sync_retention`, and what other schema changes do to a table in sync.
 
 use nodedb_expr::array::is_array;
 use nodedb_sql::name::fold;
@@ -14,7 +14,7 @@ use super::{columns, peers};
 use crate::change::DdlContext;
 
 /// The names of a table's sync options, in the order in which they are applied.
-pub(super) const OPTIONS: [&str; 3] = ["sync", "sync_counters", "sync_retention"];
+pub(super) const OPTIONS: [&str; 4] = ["sync", "sync_columns", "sync_counters", "sync_retention"];
 /// The value of `sync` for a table that peers write.
 const PEERS: &str = "peers";
 /// A longer retention is as good as an endless one, and its microseconds still fit.
@@ -71,15 +71,21 @@ pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>
                     counters: Vec::new(),
                     retention_seconds: SYNC_RETENTION_SECONDS,
                     has_peers,
+                    former_names: Vec::new(),
                 });
                 // Stamps that peers compare would be wrong after a write that has not kept them.
                 if std::mem::replace(&mut own.has_peers, has_peers) != has_peers {
                     own.epoch = 0;
+                    own.former_names.clear();
                 }
             }
             ("sync", _, synced) => *synced = None,
             (_, None, None) => {}
             (_, Some(_), None) => return Err(invalid(format!("{name} needs the option sync"))),
+            ("sync_columns", None, Some(own)) => own.former_names.clear(),
+            ("sync_columns", Some(_), _) => {
+                return Err(invalid(format!("{name} can only be reset")));
+            }
             ("sync_counters", list, Some(own)) => {
                 own.counters = list.map_or(Ok(Vec::new()), |list| counters(table, list))?;
             }
@@ -183,6 +189,28 @@ pub(crate) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -> Result
         }
     }
     Ok(())
+}
+
+/// Records the names that a schema change takes from the shared columns of a table with peers. `now` is a commit timestamp.
+pub(super) fn note_former_names(old: &Collection, new: &mut Collection, now: impl Fn() -> u64) {
+    let (Some(before), Some(own)) = (&old.properties.synced, &mut new.properties.synced) else {
+        return;
+    };
+    if !before.has_peers || !own.has_peers {
+        return;
+    }
+    // One change can pass here twice.
+    (own.former_names).retain(|former| before.former_names.contains(former));
+    for at in shared_columns(old) {
+        let (name, column) = (&old.columns[at].name, &new.columns[at]);
+        if column.is_hidden || column.name != *name {
+            let is_back =
+                |(of, former, _): &(usize, String, u64)| *of == at && *former == column.name;
+            own.former_names
+                .retain(|former| column.is_hidden || !is_back(former));
+            own.former_names.push((at, name.clone(), now()));
+        }
+    }
 }
 
 /// Fails with 42501 if a schema change adds or renames a synced column of a subscribed table. The subscription would then

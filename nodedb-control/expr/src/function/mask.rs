@@ -1,6 +1,8 @@
-//! The function that encloses the expression of a column mask. SQL cannot call it: it is in no table.
+//! The functions behind column masks. SQL cannot call them: they are in no table.
 //!
-//! The planner knows nothing about the function, so it derives no range and no order of the plain column from a mask.
+//! The planner knows nothing about [`MASK`], so it derives no range and no order of the plain column from a mask.
+
+use nodedb_types::{Failure, SqlState, Value};
 
 use super::{Argument, Function, TEXT_TYPE, row};
 
@@ -12,5 +14,26 @@ pub static MASK: Function = row(
     TEXT_TYPE,
     |values| Ok(values[1].clone()),
     "the value of a column mask",
+)
+.sees_null();
+
+/// The function `refuse_mask(value, is_refused, message, detail)`. It returns the value, or fails with 42501.
+pub static REFUSE_MASK: Function = row(
+    "refuse_mask",
+    &[Argument::Any; 4],
+    TEXT_TYPE,
+    |values| match values {
+        [
+            _,
+            Value::Bool(true),
+            Value::Text(message),
+            Value::Text(detail),
+        ] => {
+            let failure = Failure::new(SqlState::InsufficientPrivilege, message.clone());
+            Err(failure.with_detail(detail.clone()))
+        }
+        _ => Ok(values[0].clone()),
+    },
+    "a value that is written to a masked column",
 )
 .sees_null();

@@ -26,7 +26,7 @@ use nodedb_types::datatype::{Enum, Pin};
 use nodedb_types::schema::View;
 use nodedb_types::value::Element;
 use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, Result, SchemaVersion, budget, key,
+    Collection, CollectionId, DataType, Failure, Result, SchemaVersion, Value, budget, key,
 };
 
 use super::{Binder, view};
@@ -74,6 +74,19 @@ pub struct Bucket {
     scan: usize,
     /// In terms of the scan's columns.
     value: Expr,
+}
+
+impl Bucket {
+    /// Returns the start of the bucket that has the source value `time`.
+    pub fn start_of(&self, time: &Value, environment: &Environment) -> Result<Value> {
+        let constant = |part: &Expr| match part {
+            Expr::Column { data_type, .. } => {
+                Some(Expr::Constant(time.clone(), data_type.unrounded()))
+            }
+            _ => None,
+        };
+        budget::scope(|| Given::new(&[], environment).value(&self.value.clone().replace(&constant)))
+    }
 }
 
 fn refused(what: &str) -> Failure {

@@ -9,10 +9,11 @@
 //!   refuses a statement that names a plain id ([`Masked::check`]).
 //!
 //! In both cases the scan loses the indexes that contain a hidden column, because their order would show. [`guard`] refuses
-//! the statements for which replacing the values is not enough.
+//! the statements for which replacing the values is not enough, and [`store`] keeps masks from being written.
 
 mod choice;
 pub(super) mod guard;
+pub(super) mod store;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -584,9 +584,9 @@ impl Binder<'_> {
                 Some(Some(_)) if document::is_absent(&e) => {}
                 Some(Some(name)) => named.push((name.clone(), e)),
                 _ if document == Some(*target) => {
-                    whole = Some(self.assigned(collection, *target, e)?);
+                    whole = Some(self.inserted(collection, *target, e)?);
                 }
-                _ => given[*target] = Some(self.assigned(collection, *target, e)?),
+                _ => given[*target] = Some(self.inserted(collection, *target, e)?),
             }
         }
         document::row_of(self, collection, targets.denied, &mut given, whole, named)?;
@@ -597,6 +597,11 @@ impl Binder<'_> {
                 None => define::default_of(self, collection, target),
             })
             .collect()
+    }
+
+    fn inserted(&mut self, collection: &Collection, target: usize, e: Expr) -> Result<Expr> {
+        let value = self.assigned(collection, target, e)?;
+        super::mask::store::inserted(self, collection, target, value)
     }
 
     /// Converts a value for assignment to the column at position `target`.

@@ -13,8 +13,14 @@ pub(super) const COLUMNS: [(&str, DataType, bool); 2] = [
     ("entry", DataType::Jsonb, true),
 ];
 
-/// The prefix of the rows of `sys.counters` that have the `keep` of an altered tablespace, in seconds. -1 means forever.
+/// The prefix of the rows of `sys.counters` that have the `keep` of an altered tablespace, in seconds. -1 means the default.
 pub const KEEP_PREFIX: &str = "keep.";
+/// The prefix of the rows of `sys.counters` that list the backups which may name file sets.
+pub const BACKUP_PREFIX: &str = "backup.";
+/// The `keep` of files that stay forever, in seconds.
+pub const KEEP_FOREVER: u64 = i64::MAX as u64;
+/// The member of a stored entry that says that it has the default `keep` if it has none. Without it, none means forever.
+const HAS_DEFAULT: &str = "has_default";
 
 /// What a folder was written for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,7 +59,7 @@ pub struct Entry {
     /// The names of the database and of the table when it was written. They are shown once these objects are gone.
     pub names: (String, String),
     pub tablespace: CollectionId,
-    /// The tablespace's `keep`, in seconds. `None` means forever.
+    /// The tablespace's `keep`, in seconds. `None` means the default.
     pub keep_seconds: Option<u64>,
     pub begun: CommitTs,
     /// Whether the transaction that wrote it has committed.
@@ -79,6 +85,7 @@ impl Entry {
             "ids": [self.database.0, self.table.0, self.tablespace.0],
             "names": self.names,
             "keep": self.keep_seconds,
+            HAS_DEFAULT: true,
             "begun": self.begun.0.to_string(),
             "committed": self.is_committed,
             "size": self.size,
@@ -96,7 +103,23 @@ impl Entry {
         entry.ok_or_else(|| corrupt("sys.file_sets"))
     }
 
+    /// Like [`Entry::from_row`], with the `keep` that `altered` returns for the [`keep_name`] of the tablespace, if any.
+    pub fn with_keep(
+        row: &[Value],
+        altered: impl Fn(&str) -> Option<Option<u64>>,
+    ) -> Result<Entry> {
+        let mut entry = Entry::from_row(row)?;
+        if let Some(keep) = altered(&keep_name(entry.database, entry.tablespace)) {
+            // The backups of a release without the default are not known, so its files get no date.
+            let is_old = json_of(&row[1])?[HAS_DEFAULT] != true;
+            let stays = is_old || entry.keep_seconds == Some(KEEP_FOREVER);
+            entry.keep_seconds = keep.or(stays.then_some(KEEP_FOREVER));
+        }
+        Ok(entry)
+    }
+
     fn from_json(location: &str, stored: &Json) -> Option<Entry> {
+        let keep: Option<u64> = serde_json::from_value(stored["keep"].clone()).ok()?;
         let number = |name: &str| stored[name].as_str()?.parse::<u64>().ok();
         let (database, table, tablespace) = serde_json::from_value(stored["ids"].clone()).ok()?;
         Some(Entry {
@@ -107,7 +130,7 @@ impl Entry {
             table: CollectionId(table),
             names: serde_json::from_value(stored["names"].clone()).ok()?,
             tablespace: CollectionId(tablespace),
-            keep_seconds: serde_json::from_value(stored["keep"].clone()).ok()?,
+            keep_seconds: keep.or((stored[HAS_DEFAULT] != true).then_some(KEEP_FOREVER)),
             begun: CommitTs(number("begun")?),
             is_committed: stored["committed"].as_bool()?,
             size: serde_json::from_value(stored["size"].clone()).ok()?,
@@ -127,9 +150,10 @@ impl Entry {
     }
 
     /// How many microseconds its files must stay after the release. `None` means forever.
-    pub fn kept_us(&self) -> Option<i64> {
+    pub fn kept_us(&self, default_seconds: u64) -> Option<i64> {
         if self.has_cold_rows() {
-            i64::try_from(self.keep_seconds?.checked_mul(1_000_000)?).ok()
+            let seconds = self.keep_seconds.unwrap_or(default_seconds);
+            i64::try_from(seconds.checked_mul(1_000_000)?).ok()
         } else {
             Some(0)
         }
@@ -173,9 +197,24 @@ mod tests {
             purpose: Purpose::Copy,
             ..cold.clone()
         };
-        for (entry, us) in [(begun, 0), (cold, 60_000_000), (copy, 0)] {
+        let by_default = Entry {
+            keep_seconds: None,
+            ..cold.clone()
+        };
+        let mut old = json_of(&by_default.to_row()?[1])?;
+        old[HAS_DEFAULT] = Json::Null;
+        let old = [by_default.key(), jsonb(old)?];
+        for (altered, us) in [(None, None), (Some(None), None), (Some(Some(0)), Some(0))] {
+            assert_eq!(Entry::with_keep(&old, |_| altered)?.kept_us(1), us);
+        }
+        for (entry, us) in [
+            (begun, 0),
+            (cold, 60_000_000),
+            (copy, 0),
+            (by_default, 1_000_000),
+        ] {
             assert_eq!(Entry::from_row(&entry.to_row()?)?, entry);
-            assert_eq!(entry.kept_us(), Some(us));
+            assert_eq!(entry.kept_us(1), Some(us));
         }
         Ok(())
     }

@@ -7,6 +7,7 @@
 //! | kind | object | rest | data |
 //! |---|---|---|---|
 //! | `s` | a table's first id | the epoch, and the key of a row | the row's stamps or its tombstone, for replicas and for peers |
+//! | `e` | a table's first id | the epoch, and a hash of the key of a row | a tombstone for peers, without its key |
 //! | `c` | a table's first id | a timestamp | a [`Conflict`] |
 //! | `l` | 0 | the id of a replica | its owner and its ledger |
 //! | `h` | 0 | the id of a replica, NUL, and a number | a held part of an unfinished transaction |
@@ -48,6 +49,7 @@ const PART_BYTES_MAX: usize = 64;
 #[repr(u8)]
 pub enum Kind {
     Stamps = b's',
+    Erased = b'e',
     Conflict = b'c',
     Ledger = b'l',
     Held = b'h',
@@ -72,6 +74,7 @@ impl Kind {
         let (first, rest) = key.split_first()?;
         let kinds = [
             Kind::Stamps,
+            Kind::Erased,
             Kind::Conflict,
             Kind::Ledger,
             Kind::Held,
@@ -235,7 +238,7 @@ pub(super) fn synced_json(own: &Synced) -> Json {
     }
 }
 
-pub(super) fn read_synced(own: &Json) -> Option<Synced> {
+pub(super) fn read_synced(own: &Json, former_names: &Json) -> Option<Synced> {
     let (first, rest) = own.as_array()?.split_at_checked(3)?;
     let (epoch, counters, retention_seconds) = serde_json::from_value(first.into()).ok()?;
     Some(Synced {
@@ -243,6 +246,9 @@ pub(super) fn read_synced(own: &Json) -> Option<Synced> {
         counters,
         retention_seconds,
         has_peers: rest == [json!(true)],
+        former_names: serde_json::from_value::<Option<_>>(former_names.clone())
+            .ok()?
+            .unwrap_or_default(),
     })
 }
 

@@ -28,6 +28,8 @@ pub struct State {
     subscriptions: Mutex<BTreeMap<CollectionId, Status>>,
     peers: Mutex<BTreeMap<CollectionId, PeerStatus>>,
     merges: Mutex<BTreeMap<DatabaseId, Weak<MergeTurn>>>,
+    /// The time of the latest tombstone whose key this run has erased. Writes for peers get later times.
+    pub erased_until_us: std::sync::atomic::AtomicU64,
     /// The server sets it before the node accepts writes.
     pub origin: OnceLock<Origin>,
     /// Reaches the peers that are named by a key. The server sets it at startup.

@@ -6,12 +6,12 @@ use futures::future::LocalBoxFuture;
 use nodedb_types::Result;
 
 use super::store;
-use crate::catalog::file_set::{Entry, KEEP_PREFIX, keep_name};
+use crate::catalog::file_set::{Entry, KEEP_PREFIX};
 use crate::catalog::system::{COUNTERS, FILE_SETS, integer, text};
 use crate::node::Worker;
 use crate::node::ledger::LAKE_VERSION;
 
-/// Reads the `keep` of each tablespace that was altered, by its [`keep_name`].
+/// Reads the `keep` of each tablespace that was altered, by the name of its row.
 pub async fn altered_keeps(worker: &Worker) -> Result<BTreeMap<String, Option<u64>>> {
     let mut all = BTreeMap::new();
     for row in store::scan(worker, COUNTERS).await? {
@@ -36,13 +36,7 @@ pub fn read_all(worker: &Worker) -> LocalBoxFuture<'_, Result<Vec<Entry>>> {
             return Ok(Vec::new());
         }
         let keeps = altered_keeps(worker).await?;
-        let read = |row: &Vec<_>| {
-            let mut entry = Entry::from_row(row)?;
-            if let Some(keep) = keeps.get(&keep_name(entry.database, entry.tablespace)) {
-                entry.keep_seconds = *keep;
-            }
-            Ok(entry)
-        };
+        let read = |row: &Vec<_>| Entry::with_keep(row, |name| keeps.get(name).copied());
         rows.iter().map(read).collect()
     })
 }

@@ -1,5 +1,7 @@
 //! The rows of `sys.sync`. [`crate::catalog::sync`] has their layout.
 
+pub mod erased;
+
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;

@@ -4,13 +4,14 @@
 //! those that it has read. So it notices each concurrent write, also of a key that has no row to lock.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::plan::OnConflict;
 use nodedb_planner::plan::Watched;
 use nodedb_sync::Op;
-use nodedb_sync::peer::{Addition, Write, Writer, writer_id};
+use nodedb_sync::peer::{Addition, RUNS_KEPT, RUNS_KEPT_UNSYNCED, Write, Writer, writer_id};
 use nodedb_types::{Collection, CommitTs, Failure, Result, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -41,11 +42,36 @@ pub(super) fn writer(worker: &Worker, table: &Collection) -> Writer {
     writer_id(xxh3_64(&bytes), origin.run)
 }
 
+/// Returns the time for a local write. It is later than every tombstone that has lost its key, whatever the clock says.
+pub(super) fn now_us(worker: &Worker) -> u64 {
+    let erased_us = worker.node.sync.erased_until_us.load(Ordering::SeqCst);
+    crate::persist::sync::now_us(worker).max(erased_us + 1)
+}
+
+/// Returns how many of its runs this node leaves uncompacted in a counter. It may have lost sums in a rollback of its disk,
+/// until this run has pulled the table from all its peers.
+pub(super) fn runs_kept(worker: &Worker, table: &Collection) -> usize {
+    let synced = table.properties.synced.as_ref();
+    if synced.is_none_or(|own| !own.has_peers || own.counters.is_empty()) {
+        return RUNS_KEPT;
+    }
+    let (catalog, statuses) = (worker.catalog.load(), worker.node.sync.peers());
+    let peers = (catalog.all_peers()).filter(|own| own.tables.contains(&table.first_id()));
+    let has_pulled = peers.map(|own| {
+        let task = statuses.get(&own.id).map(|status| &status.task);
+        task.is_some_and(|task| task.synced_us.is_some() && task.last_error.is_none())
+    });
+    match has_pulled.min() {
+        Some(true) => RUNS_KEPT,
+        _ => RUNS_KEPT_UNSYNCED,
+    }
+}
+
 /// Describes a local write for the peers. `columns` are the shared columns that have a new value in `row`. Returns `None`
 /// for an update without any.
 pub(super) fn local_write(
     table: &Collection,
-    (writer, CommitTs(now)): (Writer, CommitTs),
+    (writer, CommitTs(now), runs_kept): (Writer, CommitTs, usize),
     op: Op,
     (old, row): (Option<&Watched>, &Watched),
     columns: impl Iterator<Item = usize>,
@@ -83,6 +109,7 @@ pub(super) fn local_write(
             amount,
             value_max: counter.value_max,
             now,
+            runs_kept,
             since: if before.unwrap_or(0) == 0 { now } else { epoch },
         }));
     }

@@ -331,6 +331,7 @@ async fn stamp(
     let (worker, role) = (&context.worker, context.info.role.0);
     let for_peers = (table.properties.has_peers())
         .then(|| (peer::writer(worker, table), shared_columns(table)));
+    let runs_kept = peer::runs_kept(worker, table);
     let stamping = |step: &Step<'_>| {
         let for_peers = for_peers.as_ref().map(|(writer, shared)| {
             let columns = step
@@ -338,7 +339,7 @@ async fn stamp(
                 .iter()
                 .copied()
                 .filter(|at| shared.contains(at));
-            let by = (*writer, worker.node.clock.now());
+            let by = (*writer, worker.node.clock.now(), runs_kept);
             peer::local_write(table, by, step.op, (step.old, step.row), columns)
         });
         let stamping = Stamping {
@@ -346,7 +347,9 @@ async fn stamp(
             columns: step.columns.clone(),
             replica: command.transaction.deferred.replay.replica.borrow().clone(),
             role,
-            now_us: now_us(worker),
+            now_us: for_peers
+                .as_ref()
+                .map_or_else(|| now_us(worker), |_| peer::now_us(worker)),
             for_peers: for_peers.transpose()?.flatten(),
         };
         let key = stamps_key(worker.database(), table, &step.row.key);

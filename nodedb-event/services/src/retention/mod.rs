@@ -2,7 +2,8 @@
 //!
 //! It uses ordinary `DELETE` statements, so indexes, change streams and foreign keys need no special case. Each statement
 //! covers a time span with a bounded number of rows, so none holds locks or memory for long. Zone maps skip the columnar
-//! rows outside of the span. With a `period`, rows stay until their whole period is too old.
+//! rows outside of the span. With a `period`, rows stay until their whole period is too old. They also stay until the
+//! table's incremental views have applied them ([`aggregates`]).
 //!
 //! A referential action evaluates checks that a user wrote, so a deletion can take any time. Each owner therefore has a
 //! separate task, and delays only her own tables (B2).
@@ -28,7 +29,8 @@ use futures::lock::{Mutex, OwnedMutexGuard};
 use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::runtime::until;
 use nodedb_control::session::Session;
-use nodedb_ddl::table::timeseries;
+use nodedb_ddl::table::partition::aging::{time_of, value_of};
+use nodedb_ddl::table::{aggregates, timeseries};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::Modes;
@@ -154,7 +156,8 @@ impl Pass {
             (self.due, self.kept, self.failure) = (now + pause as i64, 0, None);
             let settled = worker.node.clock.settled_us(retention.span());
             let end = self.oldest(&mut session, settled).await?;
-            self.spans.push(Span::before(self.table.clone(), time, end));
+            let span = self.released(&mut session, time, end).await?;
+            self.spans.extend(span);
         }
         let mut failures = 0;
         while let Some(span) = self.spans.pop() {
@@ -167,6 +170,23 @@ impl Pass {
             self.log();
         }
         Ok(())
+    }
+
+    /// Returns the span of the rows before `end` that no view needs any more. `None` if no row is so old.
+    async fn released(
+        &self,
+        session: &mut Session,
+        time: usize,
+        end: Value,
+    ) -> Result<Option<Span>> {
+        let (end_us, span) = (time_of(&end), Span::before(self.table.clone(), time, end));
+        if ask(session, span.any(), &span.values()).await?.is_empty() {
+            return Ok(None);
+        }
+        let end_us = end_us.unwrap_or(i64::MIN);
+        let end_us = aggregates::release(session.worker(), &self.table, end_us).await?;
+        let end = value_of(end_us, self.table.columns[time].data_type);
+        Ok((end_us > i64::MIN).then(|| Span::before(self.table.clone(), time, end)))
     }
 
     /// The oldest time that stays: one moment for all statements, and for rows that come meanwhile.

@@ -65,6 +65,11 @@ impl Span {
         bounds.map(|(_, _, value)| value.clone()).collect()
     }
 
+    /// Builds the query that returns a row if this range has any.
+    pub fn any(&self) -> Sql {
+        sql!("SELECT {} {} LIMIT 1", self.column(self.time), self.rows())
+    }
+
     /// Builds the query that counts the expired rows in this range, and finds the minimum and maximum of their time column.
     pub fn summary(&self) -> Sql {
         let time = self.column(self.time);

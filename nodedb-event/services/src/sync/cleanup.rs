@@ -1,5 +1,7 @@
 //! The job that deletes rows of `sys.sync`: tombstones and conflicts after their retention, and what a dropped object left.
 //!
+//! A tombstone of a table with peers only loses its key ([`erased`]).
+//!
 //! Each run goes on where the last one has stopped.
 
 use std::collections::BTreeMap;
@@ -7,11 +9,11 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_transaction::background::{BackgroundJob, JobContext};
-use nodedb_transaction::catalog::sync::Kind;
+use nodedb_transaction::catalog::sync::{Kind, stamps_key};
 use nodedb_transaction::catalog::system::SYNC;
-use nodedb_transaction::node::Node;
+use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::persist::store;
-use nodedb_transaction::persist::sync::{self, Data, Entry, PAGE_ROWS, now_us};
+use nodedb_transaction::persist::sync::{self, Data, Entry, PAGE_ROWS, erased, now_us};
 use nodedb_types::limits::SYNC_RETENTION_SECONDS;
 use nodedb_types::{Collection, CollectionId, DatabaseId, Result, ShardId};
 
@@ -58,13 +60,14 @@ fn lifetime_seconds(owners: &Owners, entry: &Entry) -> Option<u64> {
     let synced = table.and_then(|table| table.properties.synced.as_ref());
     let has_owner = match kind {
         Kind::Ledger | Kind::Held => owners.contains_key(&database),
-        Kind::Stamps => synced.is_some_and(|own| rest.starts_with(&own.epoch.to_be_bytes())),
+        Kind::Stamps | Kind::Erased => {
+            synced.is_some_and(|own| rest.starts_with(&own.epoch.to_be_bytes()))
+        }
         Kind::Conflict | Kind::Outbox | Kind::Record => table.is_some(),
     };
     if has_owner {
-        // A peer that returns after any time would revive a row whose tombstone is gone.
-        let stays = kind == Kind::Stamps && synced.is_some_and(|own| own.has_peers);
-        (entry.expires && !stays)
+        entry
+            .expires
             .then(|| synced.map_or(SYNC_RETENTION_SECONDS, |own| own.retention_seconds))
     } else {
         Some(ORPHAN_SECONDS)
@@ -82,6 +85,32 @@ fn retain_expired(node: &Node, owners: &Owners, entries: &mut Vec<Entry>) {
             i128::from(entry.time_us) < *oldest_by_lifetime.entry(seconds).or_insert_with(oldest_us)
         })
     });
+}
+
+/// Takes the tombstones that peers need out of the expired `entries`, and erases their keys.
+async fn erase_keys(
+    worker: &Worker,
+    owners: &Owners,
+    shard: ShardId,
+    entries: &mut Vec<Entry>,
+) -> Result<()> {
+    let shared_table = |entry: &Entry| {
+        let (_, database, object, _) = Kind::parse(&entry.key)?;
+        let table = owners.get(&database)?.get(&object)?;
+        let is_current = entry.key.starts_with(&stamps_key(database, table, &[]));
+        (is_current && table.properties.has_peers()).then_some((database, object))
+    };
+    let mut by_table = BTreeMap::<_, Vec<_>>::new();
+    for entry in std::mem::take(entries) {
+        match shared_table(&entry) {
+            Some(table) => by_table.entry(table).or_default().push(entry.key),
+            None => entries.push(entry),
+        }
+    }
+    for ((database, table), keys) in by_table {
+        erased::erase(worker, (database, &owners[&database][&table]), shard, &keys).await?;
+    }
+    Ok(())
 }
 
 impl BackgroundJob for SyncCleanup {
@@ -105,6 +134,7 @@ impl BackgroundJob for SyncCleanup {
                     owners(&worker.node)
                 };
                 retain_expired(&worker.node, &owners, &mut entries);
+                erase_keys(worker, &owners, shard, &mut entries).await?;
                 if !entries.is_empty() {
                     store::write_to(
                         worker,

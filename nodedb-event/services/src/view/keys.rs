@@ -360,7 +360,7 @@ impl<'a> Collector<'a> {
     /// Counts the events in frozen buckets.
     async fn count_dropped(&mut self, images: &[RecordBatch]) -> Result<()> {
         let (session, analysis) = (self.session, self.analysis);
-        let before_us = analysis.frozen_before_us(session.worker(), self.state)?;
+        let before_us = analysis.frozen_before_us(self.state);
         let (Some(bucket), Some(before_us)) = (&analysis.bucket, before_us) else {
             return Ok(());
         };

@@ -118,9 +118,14 @@ impl Source for Changes {
         worker: &Rc<Worker>,
         consumer: &Definition,
     ) -> Result<Batch<Position>> {
-        let state = State::of(&self.at);
+        let mut state = State::of(&self.at);
         let status = worker.node.sessions.consumers.of(consumer.id);
         status.update(|progress| progress.dropped = state.dropped as u64);
+        // In this order: the changes up to `now` were in time for the buckets that have expired.
+        let analysis = (state.meaning != State::UNPOPULATED).then(|| self.shared.analysis(worker));
+        let analysis = analysis.and_then(Result::ok);
+        let expired_us = analysis.map_or(Ok(i64::MIN), |own| own.expired_before_us(worker))?;
+        let now = worker.node.clock.now();
         let mut batch = self.feeds.read(worker, consumer).await?;
         if state.meaning == State::UNPOPULATED {
             while !batch.events.is_empty() {
@@ -135,6 +140,10 @@ impl Source for Changes {
                 positions: vec![self.at.clone()],
                 end: self.at.clone(),
             });
+        }
+        // A key that has failed may yet be computed.
+        if batch.end.commit_ts > now && status.progress().dead_letters == 0 {
+            state.deleted_before_us = state.deleted_before_us.max(expired_us);
         }
         self.at = state.at(batch.end);
         Ok(Batch {
@@ -260,7 +269,7 @@ impl IncrementalView {
             catalog: &catalog.along(&session.info().inputs.path, session.info().role),
             view: &view,
             analysis: &analysis,
-            frozen_before_us: analysis.frozen_before_us(worker, state)?,
+            frozen_before_us: analysis.frozen_before_us(state),
         };
         let may_fail = self.method == Method::Isolate;
         let failures = target.update(session, restriction, &mut letters, may_fail);

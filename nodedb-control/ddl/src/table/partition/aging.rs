@@ -129,6 +129,25 @@ pub fn time_of(value: &Value) -> Option<i64> {
     }
 }
 
+/// Converts a time to a value of a date or timestamp column.
+pub fn value_of(time: i64, data_type: DataType) -> Value {
+    match data_type.unrounded() {
+        DataType::Date => Value::Date(time.div_euclid(DAY_US) as i32),
+        DataType::Timestamp => Value::Timestamp(time),
+        _ => Value::TimestampTz(time),
+    }
+}
+
+/// Returns the end of the range of a partition of `table`.
+pub(crate) fn end_of(
+    catalog: &Snapshot,
+    table: &Collection,
+    partition: CollectionId,
+) -> Result<Option<i64>> {
+    let mut all = spans(catalog, table)?.into_iter();
+    Ok(all.find_map(|((_, end), own)| (own.id == partition).then_some(end)))
+}
+
 /// The partitions of a table with their ranges, oldest first. The default partition is left out.
 fn spans<'c>(
     catalog: &'c Snapshot,

@@ -142,7 +142,7 @@ fn in_view(column: &Hidden, view: &View) -> Failure {
 }
 
 /// Whether `e` is the mask of a write's target column of this name, or a subquery that has it.
-fn is_mask_of(e: &Expr, name: &str) -> bool {
+pub(super) fn is_mask_of(e: &Expr, name: &str) -> bool {
     match e {
         Expr::Subquery(own) => has_mask(&own.rel, name),
         other => column_name(other) == Some(name),
@@ -176,7 +176,7 @@ pub(in crate::bind) fn check_text_search(binder: &Binder<'_>, scan: &Scan) -> Re
     })
 }
 
-/// Fails with 42501 if the `SET` list of an update would reveal or overwrite a hidden column.
+/// Fails with 42501 if the `SET` list of an update would reveal a hidden column.
 pub(in crate::bind) fn check_assignments(
     binder: &Binder<'_>,
     scan: &Scan,
@@ -186,7 +186,6 @@ pub(in crate::bind) fn check_assignments(
     if !root.policies.masks.keys().any(|at| masked.hides(scan, *at)) {
         return Ok(());
     }
-    check_write_back(binder, root, assignments)?;
     check_updated(
         binder,
         scan,
@@ -325,51 +324,35 @@ pub fn check_masked_update<'a>(
     }
     // `DEFAULT` computes a generated column from its sources again, so it keeps what is hidden.
     let is_assigned = |at: &usize| assigned.contains(at) && !root.columns[*at].is_generated;
-    let is_hidden_name = |name: &str| root.target_column(name).is_some_and(&is_hidden);
-    for table in partitions.into_iter().chain([root]) {
-        for read in revealing_rules(table, &is_hidden_name, context)? {
-            let read = Vec::from_iter(
-                read.iter()
-                    .filter_map(|at| root.target_column(&table.columns[*at].name)),
+    for read in combinations(root, partitions, &is_hidden, context)? {
+        let hidden = read.iter().find(|at| is_hidden(**at) && !is_assigned(at));
+        if let (Some(hidden), Some(assigned)) = (hidden, read.iter().find(|at| is_assigned(at))) {
+            let name = &root.columns[*assigned].name;
+            let action = format!(
+                "A mask, a constraint, an index or a stored expression combines it with \"{name}\", so updating that column alone"
             );
-            let hidden = read.iter().find(|at| is_hidden(**at) && !is_assigned(at));
-            if let (Some(hidden), Some(assigned)) = (hidden, read.iter().find(|at| is_assigned(at)))
-            {
-                let name = &root.columns[*assigned].name;
-                let action = format!(
-                    "A mask, a constraint, an index or a stored expression combines it with \"{name}\", so updating that column alone"
-                );
-                return Err(root.masked(*hidden, &action));
-            }
+            return Err(root.masked(*hidden, &action));
         }
     }
     Ok(())
 }
 
-/// Fails with 42501 if a routine computes the new value of a hidden column from its mask. A trigger with
-/// `SET balance = balance + NEW.amount` would lose the balance, and neither its author nor the role would notice.
-fn check_write_back(
-    binder: &Binder<'_>,
-    table: &Collection,
-    assignments: &[(usize, Expr)],
-) -> Result<()> {
-    if binder.statement.variables.in_scope.is_none() {
-        return Ok(());
-    }
-    for (at, value) in assignments {
-        let name = &*table.columns[*at].name;
-        // `SET (a, b) = (SELECT …)` assigns the fields of a row that is computed apart.
-        let rows = binder.statement.substitutes.row_values.iter();
-        let rows = rows.filter(|(id, _)| value.columns().iter().any(|(own, _)| own == id));
-        let mut sources = rows.map(|(_, row)| row).chain([value]);
-        if sources.any(|source| source.any(|part| is_mask_of(part, name))) {
-            return Err(table.masked(
-                *at,
-                "A routine that computes the new value from the old one",
-            ));
+/// Returns the columns that each rule of `root` or of its partitions combines, as positions in `root`.
+pub(super) fn combinations<'a>(
+    root: &'a Arc<Collection>,
+    partitions: impl IntoIterator<Item = &'a Arc<Collection>>,
+    is_hidden: &dyn Fn(usize) -> bool,
+    context: &BindContext<'_>,
+) -> Result<Vec<Vec<usize>>> {
+    let is_hidden_name = |name: &str| root.target_column(name).is_some_and(is_hidden);
+    let mut all = Vec::new();
+    for table in partitions.into_iter().chain([root]) {
+        let in_root = |at: &usize| root.target_column(&table.columns[*at].name);
+        for read in revealing_rules(table, &is_hidden_name, context)? {
+            all.push(read.iter().filter_map(in_root).collect());
         }
     }
-    Ok(())
+    Ok(all)
 }
 
 /// Fails with 42501 if a view that its `INSTEAD OF` triggers write reads a hidden column. The triggers would take the masks

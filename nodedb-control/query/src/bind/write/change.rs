@@ -231,7 +231,15 @@ impl Binder<'_> {
             };
         }
         let assignments = match assignments {
-            Some(list) => Some(self.target_assignments(list, target)?),
+            Some(list) => {
+                let mut all = self.target_assignments(list, target)?;
+                crate::bind::mask::store::updated(
+                    self,
+                    (&target.scan, target.is_view()),
+                    &mut all,
+                )?;
+                Some(all)
+            }
             None => None,
         };
         let rel = rel.with_lateral(std::mem::take(&mut self.statement.substitutes.row_values));

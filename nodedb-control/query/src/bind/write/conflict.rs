@@ -248,7 +248,7 @@ impl Binder<'_> {
                 self.statement.permissions.names(own);
             }
         }
-        let row_values = std::mem::take(&mut self.statement.substitutes.row_values);
+        let row_values = self.statement.substitutes.row_values.clone();
         let mut update = ConflictUpdate {
             condition,
             assignments,
@@ -262,6 +262,9 @@ impl Binder<'_> {
             &update,
             written.has_view_defaults(),
         )?;
+        let target = (scan, written.is_view());
+        crate::bind::mask::store::updated(self, target, &mut update.assignments)?;
+        self.statement.substitutes.row_values.clear();
         let values = update.assignments.iter_mut().map(|(_, e)| e);
         let values = values.chain(update.row_values.iter_mut().map(|(_, e)| e));
         for e in values

@@ -131,7 +131,8 @@ impl Binder<'_> {
                 let ast::MergeUpdateKind::Set(written) = &update.kind else {
                     return Err(Failure::unsupported("UPDATE SET * in MERGE"));
                 };
-                let assignments = self.assignments(written, scan)?;
+                let mut assignments = self.assignments(written, scan)?;
+                crate::bind::mask::store::updated(self, (scan, false), &mut assignments)?;
                 let columns: Vec<usize> = assignments.iter().map(|(at, _)| *at).collect();
                 self.may_write(collection, Privilege::Update, &columns)?;
                 Action::Update(assignments)

@@ -3,6 +3,7 @@
 //! A role sees the file sets of the tables whose sizes it may see. Only a superuser sees the locations (O6).
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 
 use arrow::array::RecordBatch;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
@@ -11,9 +12,12 @@ use nodedb_types::{DataType, Result, Value};
 use super::view::SpaceTable;
 use super::{sees_all_sizes, sees_size_of};
 use crate::catalog::consumer::shown;
-use crate::catalog::file_set::Entry;
+use crate::catalog::file_set::{Entry, KEEP_FOREVER};
 use crate::node::Node;
 use crate::node::virtual_table::{batch_of, columns_of};
+
+/// The least default of `keep`. It covers the copies that the node does not know, such as a backup that was moved.
+const COLD_KEEP_SECONDS: u64 = 30 * 86_400;
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENT: DataType = DataType::TimestampTz;
@@ -32,6 +36,24 @@ const COLUMNS: [(&str, DataType); 12] = [
     ("inherited", DataType::Bool),
 ];
 
+/// The state of a node of a cluster whose data directory was copied. Its ledger has the writer's id of the original.
+pub struct Copied {
+    /// Whether the folders in the ledger have been marked as inherited.
+    pub is_handled: AtomicBool,
+    /// Stores that in the data directory. It blocks.
+    pub note_handled: Box<dyn Fn() -> Result<()> + Send + Sync>,
+}
+
+/// Returns how long released cold rows stay at least in a tablespace without the option `keep`.
+pub fn default_keep_seconds(node: &Node) -> u64 {
+    // A node does not know the backups of the others.
+    if node.cluster().is_some_and(|own| own.raft.nodes().len() > 1) {
+        return KEEP_FOREVER;
+    }
+    let archive = (node.ledger.setup.get()).and_then(|own| (own.archive_keep)());
+    archive.unwrap_or(0).max(COLD_KEEP_SECONDS)
+}
+
 pub(in crate::node) struct FileSetTable(pub SpaceTable);
 
 impl FileSetTable {
@@ -45,7 +67,7 @@ impl FileSetTable {
         };
         let released_us = entry.released.map(|at| times.unix_us(at));
         let deleted_us = released_us
-            .zip(entry.kept_us())
+            .zip(entry.kept_us(default_keep_seconds(node)))
             .filter(|_| !is_inherited)
             .and_then(|(released, kept)| released.checked_add(kept));
         let moment = |unix_us: Option<i64>| unix_us.map_or(Value::Null, Value::TimestampTz);

@@ -28,6 +28,7 @@ use crate::catalog::{Snapshot, directory};
 
 pub(super) use budgets::BudgetTable;
 pub(super) use file_sets::FileSetTable;
+pub use file_sets::{Copied, default_keep_seconds};
 pub use nodedb_dispatch::disk_quota::DiskSize;
 pub use owners::divide_disk;
 pub(super) use view::SpaceTable;
@@ -45,6 +46,8 @@ const STATEMENT_BYTES: usize = 8 << 10;
 pub struct State {
     /// The server sets it at startup.
     pub data_dir: OnceLock<PathBuf>,
+    /// The server sets it at startup if that is a copy of the directory of a node of a cluster.
+    pub copied: OnceLock<Copied>,
     /// The lock is held while this node of a cluster runs `VACUUM FULL`.
     pub vacuuming: futures::lock::Mutex<VacuumProgress>,
     pub vacuum_pace: pace::VacuumPace,

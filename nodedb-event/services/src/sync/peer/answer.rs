@@ -18,7 +18,7 @@ use nodedb_control::session::Session;
 use nodedb_control::session::budget::limit;
 use nodedb_expr::name::denied;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
-use nodedb_sync::peer::{Digests, Offered, REQUEST_BYTES_MAX, Reply, Request, Wanted};
+use nodedb_sync::peer::{Digests, Erased, Offered, REQUEST_BYTES_MAX, Reply, Request, Wanted};
 use nodedb_sync::to_json;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::peer::Peer;
@@ -188,7 +188,8 @@ impl Offer {
 /// Returns the wanted columns that the table has too: their indexes in the request, and their positions. Returns `None` if
 /// the keys differ.
 fn in_common(table: &Collection, wanted: &Wanted) -> Option<(Vec<usize>, Vec<usize>)> {
-    let key = Vec::from_iter(table.key.iter().map(|at| described(table, *at)));
+    let ours = super::table::wanted(table);
+    let disputed = ours.disputed(wanted);
     let by_name = |at: usize| (&*table.columns[at].name, at);
     let mut own = BTreeMap::from_iter(fields_of(table).into_iter().map(by_name));
     let common = wanted
@@ -197,9 +198,10 @@ fn in_common(table: &Collection, wanted: &Wanted) -> Option<(Vec<usize>, Vec<usi
         .enumerate()
         .filter_map(|(index, column)| {
             let at = own.remove(&*column.name)?;
-            (described(table, at) == *column).then_some((index, at))
+            (described(table, at) == *column && !disputed.contains(&*column.name))
+                .then_some((index, at))
         });
-    (key == wanted.key).then(|| common.unzip())
+    (ours.key == wanted.key).then(|| common.unzip())
 }
 
 /// The lines of a reply after the first.
@@ -369,7 +371,7 @@ async fn read(
                 }
             }
             (Some(compared), None, Some(theirs)) => {
-                add_differing(session, compared, theirs, &mut body).await?
+                add_differing(session, compared, (wanted, theirs), &mut body).await?
             }
             _ => {}
         }
@@ -406,12 +408,16 @@ async fn add_written(
 async fn add_differing(
     session: &Session,
     compared: &Arc<Compared>,
-    theirs: &Digests,
+    (wanted, theirs): (&Wanted, &Digests),
     body: &mut Body,
 ) -> Result<()> {
     body.memory.add(theirs.buckets() * size_of::<u64>())?;
     let mut ours = Digests::new(theirs.buckets());
+    let is_readable = |line: &Line| wanted.since > 0 || !Erased::is_line(line.text.as_bytes());
     let mut first = |line: Line| {
+        if !is_readable(&line) {
+            return Ok(());
+        }
         if theirs.of(line.key_hash) == 0 {
             return body.push(&line);
         }
@@ -421,7 +427,12 @@ async fn add_differing(
     Box::pin(compared.scan(session, &|_| true, &mut first)).await?;
     let differs = |hash: u64| ours.of(hash) != 0 && ours.of(hash) != theirs.of(hash);
     if (0..theirs.buckets() as u64).any(differs) {
-        Box::pin(compared.scan(session, &differs, &mut |line| body.push(&line))).await?;
+        let mut second = |line| {
+            Some(line)
+                .filter(is_readable)
+                .map_or(Ok(()), |line| body.push(&line))
+        };
+        Box::pin(compared.scan(session, &differs, &mut second)).await?;
     }
     Ok(())
 }

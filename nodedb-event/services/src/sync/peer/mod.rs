@@ -8,11 +8,13 @@
 //! | `answer` | the reply to another node's pull, and the long poll |
 //! | `task` | the job that keeps a task running for each peer, and that task |
 //! | `link` | one request to a peer, over HTTP or by key |
+//! | `erased` | finding the rows of the tombstones in a reply that have no key |
 //! | `merge` | the transaction that merges a reply |
 //! | `outcome` | what the merge of one row writes |
 //! | `listing` | the views of peers |
 
 mod answer;
+mod erased;
 mod link;
 pub(crate) mod listing;
 mod merge;

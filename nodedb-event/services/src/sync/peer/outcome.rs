@@ -69,7 +69,9 @@ impl Outcome {
         let (old, mut stamps) = compared.state(&stored, compared.fields.len())?;
         let mut new = old.clone();
         let mut losses = new.merge(&theirs.row).map_err(failure_of)?;
-        if old.exists() && new.life > old.life {
+        let is_kept = old.survives(&theirs.row);
+        let stays_deleted = old.life > 0 && !old.exists() && !new.exists();
+        if old.exists() && !is_kept {
             // The deletion also takes the columns that the peer lacks.
             let (whole, _) = compared.state(&stored, compared.selected.len())?;
             losses = whole.deleted_by(&theirs.row);
@@ -83,7 +85,7 @@ impl Outcome {
         let value = |(at, cell): (usize, &Cell)| compared.value(at, &cell.plain());
         let (mut insert, mut update) = (None, None);
         match stored.values {
-            Some(mut values) if new.life == old.life => {
+            Some(mut values) if is_kept => {
                 let mut changed = Vec::new();
                 for (at, cell) in new.cells.iter().enumerate() {
                     if !cell.has_value_of(&old.cells[at]) {
@@ -103,20 +105,18 @@ impl Outcome {
         // For the replicas of this node, a merge is a write of the server.
         match &update {
             Some((changed, _)) => stamps.write(changed, None, NO_ROLE, now_us),
-            None if new.life == old.life => {}
+            None if is_kept || stays_deleted => {}
             None => begin_life(
                 &mut stamps,
                 new.exists().then_some(&compared.fields),
                 now_us,
             ),
         }
-        stamps
-            .peers
-            .store(&new, &compared.fields, new.life != old.life);
+        stamps.peers.store(&new, &compared.fields, !is_kept);
         Ok(Some(Outcome {
             index,
             has_row: old.exists(),
-            deletes: old.exists() && new.life != old.life,
+            deletes: old.exists() && !is_kept,
             insert,
             update,
             merged: Merged {

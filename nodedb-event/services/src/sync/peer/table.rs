@@ -13,12 +13,13 @@ use nodedb_expr::expr::simple::value_bytes;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sync::merge::Stamps;
-use nodedb_sync::peer::{Column, Plain, Row, Wanted};
+use nodedb_sync::peer::{Column, Erased, FormerName, Plain, Row, Wanted};
 use nodedb_sync::to_json;
 use nodedb_transaction::catalog::peer::CounterType;
 use nodedb_transaction::catalog::sync::{shared_columns, stamps_key};
 use nodedb_transaction::execute::nested::RunAs;
 use nodedb_transaction::execute::read;
+use nodedb_transaction::persist::sync::erased::{self, key_hash};
 use nodedb_transaction::persist::sync::{self, Data, Entry, PAGE_ROWS};
 use nodedb_transaction::write::is_identical;
 use nodedb_types::row::RowView;
@@ -48,7 +49,17 @@ pub(super) fn described(table: &Collection, at: usize) -> Column {
 /// Describes a table for a pull, without digests.
 pub(super) fn wanted(table: &Collection) -> Wanted {
     let all = |columns: &[usize]| columns.iter().map(|at| described(table, *at)).collect();
+    let former = |(at, name, until): &(usize, String, u64)| FormerName {
+        name: name.clone(),
+        until: *until,
+        renamed: (!table.columns[*at].is_hidden).then(|| table.columns[*at].name.clone()),
+    };
+    let synced = table.properties.synced.as_ref();
     Wanted {
+        since: synced.map_or(0, |own| own.epoch),
+        former: (synced.iter().flat_map(|own| &own.former_names))
+            .map(former)
+            .collect(),
         schema: table.name.schema().to_owned(),
         name: (*table.name).to_owned(),
         key: all(&table.key),
@@ -68,16 +79,14 @@ fn key_texts(key: &[Value]) -> Vec<String> {
     key.iter().map(formatted).collect()
 }
 
-fn key_hash(texts: &[String]) -> u64 {
-    xxh3_64(texts.join("\0").as_bytes())
-}
-
 /// What a node stores for one key.
 pub(super) struct Stored {
     pub key: Vec<Value>,
     /// The row's values in the columns [`Compared::selected`], if there is a row.
     pub values: Option<Vec<Value>>,
     pub stamps: Option<Entry>,
+    /// The tombstone of a key that has neither a row nor stamps, if it has one.
+    pub erased: Option<Erased>,
 }
 
 impl Stored {
@@ -167,7 +176,11 @@ impl Compared {
             (stored.stamps.as_ref()).map_or_else(|| Ok(Stamps::default()), Entry::parse)?;
         let key = key_texts(&stored.key);
         let Some(values) = &stored.values else {
-            return Ok((stamps.peers.absent(key), stamps));
+            let row = match &stored.erased {
+                Some(erased) => erased.with_key(key),
+                None => stamps.peers.absent(key),
+            };
+            return Ok((row, stamps));
         };
         let (mut plain, mut filled) = (Vec::with_capacity(cells), Vec::new());
         for (cell, value) in values[key.len()..].iter().take(cells).enumerate() {
@@ -230,9 +243,21 @@ impl Compared {
             key,
             values: rows.remove(encoded),
             stamps: None,
+            erased: None,
         };
         let mut all = Vec::from_iter(keys.into_iter().zip(&encoded).map(stored));
         self.add_stamps(session, &statement, &mut all).await?;
+        let unknown = (all.iter_mut()).filter(|own| own.values.is_none() && own.stamps.is_none());
+        let unknown = unknown.map(|own| Ok((erased::id_of(&key_texts(&own.key)), own)));
+        let unknown: Vec<_> = budget::scope(|| unknown.collect())?;
+        let (prefix, ids) = (
+            erased::prefix(self.database, &self.table),
+            unknown.iter().map(|own| own.0),
+        );
+        let mut found = erased::read(session.worker(), &statement, &prefix, ids).await?;
+        for (id, own) in unknown {
+            own.erased = found.remove(&id);
+        }
         Ok(all)
     }
 
@@ -295,6 +320,7 @@ impl Compared {
                             key,
                             values: Some(values),
                             stamps: None,
+                            erased: None,
                         });
                     }
                 }
@@ -327,7 +353,17 @@ impl Compared {
                 deadline.check()?;
             }
         }
-        Ok(())
+        let prefix = erased::prefix(self.database, table);
+        sync::scan(worker, &statement, (&prefix, Data::With), |entry| {
+            deadline.check()?;
+            let erased: Erased = entry.parse()?;
+            let (key_hash, text) = (erased.id.0.into(), to_json(&erased));
+            if is_wanted(key_hash) {
+                each(Line { key_hash, text })?;
+            }
+            Ok(())
+        })
+        .await
     }
 }
 

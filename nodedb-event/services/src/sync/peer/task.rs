@@ -229,7 +229,8 @@ impl Puller<'_> {
             return Ok(());
         };
         let (position, lines) = self.read_head(&body)?;
-        let received = Received {
+        let mut resolved = Vec::new();
+        let mut received = Received {
             tables: Vec::from_iter(
                 self.compared()
                     .map(|(at, own)| (own, self.offered[at].rows)),
@@ -251,6 +252,7 @@ impl Puller<'_> {
             runtime.now_ns()
         };
         if position.is_some() && rows > 0 {
+            Box::pin(super::erased::resolve(worker, &mut received, &mut resolved)).await?;
             let is_current = || definition.is_current(worker);
             let merged = merge(worker, &received, &mut skipped, &is_current).await;
             if merged.is_err() && compares {
