@@ -27,9 +27,9 @@ use self::key::{DirectoryKey, Key, Secret};
 
 /// The version of the data directory format that this build reads and writes. It also covers the rows of the catalog.
 pub const FORMAT: u32 = 12;
-/// The oldest version that this build reads. It only lacks tablespaces and logical replication. A directory or a backup of
-/// a version outside of this range is refused.
-pub const OLDEST_FORMAT: u32 = 10;
+/// The oldest version that this build opens in place. It never rises, because released data opens in every later version. A
+/// directory or a backup of a version outside of this range is refused.
+pub const OLDEST_FORMAT: u32 = 9;
 
 /// The entries that a file system or a storage system puts into a new volume. A directory with only these counts as empty.
 pub(crate) const VOLUME_ENTRIES: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
@@ -75,6 +75,7 @@ impl Manifest {
             database: self.database_id()?,
             shards: self.shards,
             is_replica,
+            has_synced: self.format >= upgrade::SYNCED_FORMAT,
         })
     }
 
@@ -179,28 +180,12 @@ impl DataDir {
         if let Some(key) = &opened.key {
             key.refresh(path);
         }
-        Ok(opened.converted())
+        Ok(opened.with_newest_format())
     }
 
     /// The key that encrypts the directory's files, if it has one.
     pub fn data_key(&self) -> Option<&Key> {
         key::data_key(self.key.as_ref())
-    }
-
-    /// Gives the directory of a single server the newest format, so that older programs refuse it by its version. In a cluster,
-    /// the cluster version does that.
-    fn converted(mut self) -> DataDir {
-        let manifest = Manifest {
-            format: FORMAT,
-            ..self.manifest.clone()
-        };
-        // A full disk must not fail the start (N1). Older programs also refuse a catalog that has a tablespace.
-        if manifest != self.manifest
-            && let Ok(text) = write_manifest(&self.path, &manifest)
-        {
-            (self.manifest, self.text) = (manifest, text);
-        }
-        self
     }
 
     /// Duplicates the file descriptor that holds the data directory's lock.
@@ -245,13 +230,14 @@ impl DataDir {
             )
             .with_hint("The number of shards is fixed when a data directory is created."));
         }
-        Ok(DataDir {
+        let opened = DataDir {
             path: path.to_owned(),
             manifest,
             text,
             key,
             _lock: lock,
-        })
+        };
+        opened.with_synced()
     }
 }
 
@@ -468,7 +454,7 @@ pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
     match table.get("format").and_then(toml::Value::as_integer) {
         Some(format) if !(i64::from(OLDEST_FORMAT)..=i64::from(FORMAT)).contains(&format) => {
             let message = format!(
-                "{} has format version {format}; this program reads version {FORMAT}",
+                "{} has format version {format}; this program reads versions {OLDEST_FORMAT} to {FORMAT}",
                 path.display()
             );
             return Err(Failure::new(SqlState::FormatVersion, message).with_hint(OTHER_FORMAT_HINT));
@@ -544,6 +530,7 @@ mod ffi;
 pub(crate) mod fork;
 pub mod key;
 pub mod served;
+mod upgrade;
 
 /// Runs asynchronous file I/O to completion on the calling thread. `key` is the data key of an encrypted directory.
 pub(crate) fn with_io<T>(

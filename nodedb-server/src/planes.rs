@@ -16,6 +16,7 @@ use nodedb_bridge::outbound::Outbound;
 use nodedb_bridge::port::{EventLog, OpenEventLog};
 use nodedb_bridge::replica::{self, RaftEnds, Replica};
 use nodedb_bridge::wiring::{self, CoreEnds, Depths, EventEnds, WorkerEnds};
+use nodedb_control::session::upgrade;
 use nodedb_control::worker::pool::{self, Pool, PoolConfig, Threads};
 use nodedb_data::backup::make::Source;
 use nodedb_data::core::run::{self, CoreThread, IoChoice, ThreadConfig};
@@ -315,6 +316,7 @@ impl Planes {
         let is_stored = self.run(async move |worker| {
             boot::boot(&worker).await?;
             lineage::begin(&worker, id, from, losses, kept).await?;
+            upgrade::convert(&worker).await?;
             // Nothing keeps a node from starting (N1). A background job tries again.
             if let Err(failure) = lineage::save(&worker).await {
                 tracing::warn!(

@@ -80,7 +80,7 @@ async fn files_of_another_version_are_refused_by_name() {
                 std::fs::write(path, other).expect("the manifest");
                 refused(
                     folder.path(),
-                    "manifest has format version 5; this program reads version 12",
+                    "manifest has format version 5; this program reads versions 9 to 12",
                 );
             }
             "log" => {

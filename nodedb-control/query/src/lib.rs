@@ -26,8 +26,8 @@ pub use bind::{
     Bound, NewRow, Reads, RowFilter, RowMaker, Trial, bind, check_definitions, check_mask,
     check_masked_update, check_policy, check_transform, collation_over, has_before_insert,
     has_trusted_before_trigger, is_default_volatile, literal_types, may_grant_access,
-    policy_condition, read_by_rules, reads_of, rows_seen, stream_filter, type_over, view_of,
-    view_sources, view_types,
+    policy_condition, read_by_rules, reads_of, reads_own_writes, refuse_hidden_type, rows_seen,
+    stream_filter, type_over, view_of, view_sources, view_types,
 };
 pub use bind::{Bucket, Incremental, PartKind, ReadScope, cursor_tables};
 pub use bind::{CREATED_TABLE, PartitionCheck, is_same_condition, output_name};

@@ -124,6 +124,29 @@ fn scan(mut text: &str, mut visit: impl FnMut(&str, Kind, bool)) {
     }
 }
 
+/// A word, a constant, a quoted name, a blank or a symbol.
+pub struct Piece<'a> {
+    pub text: &'a str,
+    /// Whether it is a keyword or an unquoted name.
+    pub is_word: bool,
+    /// Whether it is white space or a comment.
+    pub is_blank: bool,
+}
+
+/// Splits any text into pieces, which give the text again when they are joined. Each character of an operator is one.
+pub fn pieces(mut rest: &str) -> impl Iterator<Item = Piece<'_>> {
+    std::iter::from_fn(move || {
+        let (kind, length) = (!rest.is_empty()).then(|| next(rest.as_bytes(), false))?;
+        let text;
+        (text, rest) = rest.split_at(rest.ceil_char_boundary(length));
+        Some(Piece {
+            text,
+            is_word: kind == Kind::Word,
+            is_blank: kind == Kind::Blank,
+        })
+    })
+}
+
 /// The kind and the length of the piece that the text begins with.
 pub(crate) fn next(text: &[u8], may_be_signed: bool) -> (Kind, usize) {
     let run = |from: usize, wanted: fn(&u8) -> bool| {

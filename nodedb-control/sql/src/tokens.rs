@@ -74,7 +74,11 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 is_new_line = false;
                 continue;
             }
-            (Token::EscapedStringLiteral(text) | Token::NationalStringLiteral(text), _) => {
+            (Token::EscapedStringLiteral(text), _) => Token::SingleQuotedString(text),
+            // `N'text'` has the type `character`, whose trailing blanks do not count.
+            (Token::NationalStringLiteral(text), _) => {
+                let at = Span::new(span.start, behind(span.start, 1));
+                tokens.push(TokenWithSpan::new(Token::make_word("bpchar", None), at));
                 Token::SingleQuotedString(text)
             }
             (Token::DollarQuotedString(text), _) => Token::SingleQuotedString(text.value),

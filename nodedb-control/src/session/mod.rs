@@ -30,6 +30,7 @@
 //! | [`authority`] | the current role, `SET ROLE` |
 //! | [`end_user`], [`budget`] | restricted sessions; the ceilings of a role |
 //! | `maintenance` | the sessions of background jobs; `backfill_mode` |
+//! | [`upgrade`] | the conversion of an older catalog |
 //! | `confined`, `trace` | sessions that can only read; the spans of statements |
 //! | `pg_dump`, `time_limit` | what a dump would leave out; `transaction_timeout` |
 
@@ -73,6 +74,7 @@ mod trace;
 pub mod transaction;
 pub mod transient;
 mod trigger;
+pub mod upgrade;
 pub mod utility;
 mod vacuum;
 pub mod writable_cte;

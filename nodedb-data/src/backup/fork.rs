@@ -90,6 +90,7 @@ pub async fn make(io: &Rc<IoHandle>, task: &ForkTask<'_>) -> Result<Forked> {
         database: task.database,
         shards: source.shards,
         is_replica: false,
+        has_synced: true,
     };
     verify::finish_new(io, directory, Depth::Start).await?;
     Ok(Forked {

@@ -67,6 +67,7 @@ impl Source {
             database: self.database,
             shards: self.shards,
             is_replica: self.is_replica,
+            has_synced: true,
         }
     }
 

@@ -128,6 +128,7 @@ impl Backup {
             database,
             shards,
             is_replica: false,
+            has_synced: true,
         };
         verify::finish_new(io, directory, Depth::Pages).await
     }

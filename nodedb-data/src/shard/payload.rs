@@ -126,10 +126,11 @@ pub fn participants(fields: &mut Fields<'_>) -> Result<Vec<ShardId>> {
 }
 
 /// Decodes a Decision record: each participant, with an LSN that was durable there and covers its Prepare records.
+/// Format 9 has logged no LSNs, so they are 0 there.
 pub fn read_decision(payload: &[u8]) -> Result<Vec<(ShardId, Lsn)>> {
     let fields = &mut Fields::new(payload);
-    let shards = participants(fields)?.into_iter();
-    shards
-        .map(|shard| Ok((shard, Lsn(fields.u64()?))))
-        .collect()
+    let shards = participants(fields)?;
+    let has_lsns = payload.len() > size_of::<u16>() * (1 + shards.len());
+    let with_lsn = |shard| Ok((shard, Lsn(if has_lsns { fields.u64()? } else { 0 })));
+    shards.into_iter().map(with_lsn).collect()
 }

@@ -49,6 +49,8 @@ pub struct Directory {
     pub shards: u16,
     /// Whether the directory belongs to a cluster. Its WAL may then have a part of a transaction, and the Raft log the rest.
     pub is_replica: bool,
+    /// Whether the directory's format has the file `synced`. A start adds it to one that lacks it.
+    pub has_synced: bool,
 }
 
 impl Directory {
@@ -199,6 +201,7 @@ impl Verifier {
         let directory = &self.directory;
         match &self.usage {
             Usage::New => return Ok(None),
+            Usage::Stopped if !directory.has_synced => return Ok(None),
             Usage::Running(_, shared) => {
                 self.expected = Some(shared.load(directory.shards));
                 return Ok(None);

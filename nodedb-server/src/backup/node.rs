@@ -281,6 +281,14 @@ impl NodeBackups {
         let lsns = stored.end.by_shard();
         match own.relation(&stored.lineage, &lsns) {
             _ if self.start == stored.writer => true,
+            // Format 9 recorded no histories. Its backup must end before the first one begins, or this is an older copy.
+            Relation::Ancestor
+                if stored.lineage.histories.is_empty()
+                    && !own.contains(stored.lineage.present)
+                    && !self.source.is_replica =>
+            {
+                (own.histories.first()).is_none_or(|first| is_within(&lsns, &first.from))
+            }
             Relation::Ancestor => true,
             Relation::Same => {
                 let (at_start, _) = self.source.watermarks.branch_point(self.source.shards);

@@ -81,11 +81,25 @@ const SPECIAL_FUNCTIONS: &[[&str; 4]] = &[
 ];
 
 #[test]
-fn the_docs_name_the_version_of_the_native_protocol() {
+fn the_docs_name_the_versions_of_the_constants() {
+    use nodedb_cluster::version::{NEWEST, OLDEST};
+    use nodedb_server::data_dir::{FORMAT, OLDEST_FORMAT};
     let version = nodedb_types::wire::VERSION;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     for (page, wanted) in [
+        (
+            "CHANGELOG.md",
+            format!("#the-data-directory) | {OLDEST_FORMAT} to {FORMAT} |"),
+        ),
         ("CHANGELOG.md", format!("native.md) | {version} |")),
+        (
+            "CHANGELOG.md",
+            format!("#cluster-versions) | {OLDEST} to {NEWEST} |"),
+        ),
+        (
+            "docs/format/store.md",
+            format!("| `format` | {OLDEST_FORMAT} to {FORMAT}"),
+        ),
         ("docs/format/native.md", format!("\nVersion {version}. ")),
     ] {
         let text = std::fs::read_to_string(root.join(page)).expect("the page exists");

@@ -153,39 +153,65 @@ pub fn validate(text: &str) -> Result<()> {
 
 /// Builds the canonical text of a JSON object from names and values, as PostgreSQL's `to_jsonb` does for a row.
 pub fn object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> String {
-    object_with(members, write_value)
+    object_with(members, &mut write_value)
 }
 
-/// Like [`object`], for the row of an event, which is rendered without a memory limit. A `json` value becomes a string
-/// with its own text if its exponents would make it much longer.
+/// Like [`object`], for the row of an event, which is rendered without a memory limit. A `json` value keeps its exponents if
+/// they would make it much longer, so the result needs [`event_jsonb`] to become a `jsonb`. If they add more than that
+/// function takes, the value becomes a string with its text.
 pub fn event_object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> String {
-    object_with(members, write_unexpanded)
+    // A whole event has two rows.
+    let mut zeros = EXPANSION_MAX / 2;
+    object_with(members, &mut |value, out| {
+        write_unexpanded(value, &mut zeros, out)
+    })
 }
 
-fn write_unexpanded(value: &Value, out: &mut String) {
+/// Returns the canonical form of a result of [`event_object`].
+pub fn event_jsonb(text: String) -> String {
+    let is_exponent =
+        |three: &[u8]| matches!(three, [b'0'..=b'9', b'e' | b'E', b'0'..=b'9' | b'+' | b'-']);
+    if text.as_bytes().windows(3).any(is_exponent) {
+        canonical_event(&text).unwrap_or(text)
+    } else {
+        text
+    }
+}
+
+/// `zeros` is what the exponents that are kept may still add.
+fn write_unexpanded(value: &Value, zeros: &mut usize, out: &mut String) {
+    let mut nested = |value: &Value, out: &mut String| write_unexpanded(value, zeros, out);
     match value {
         Value::Logical(v) if v.data_type().is_json() => {
             let mut document = String::new();
             v.output(&mut document);
-            let limits = Limits {
-                expansion: 4 * document.len() + FLOAT_ZEROS_MAX,
-                free_zeros: 0,
-                ..STORED
+            let expanded = |expansion| {
+                let limits = Limits {
+                    expansion,
+                    free_zeros: 0,
+                    ..STORED
+                };
+                reader::canonical(&document, limits)
             };
-            match reader::canonical(&document, limits) {
-                Ok(text) => out.push_str(&text),
-                Err(_) => quote(&document, out),
+            if let Ok(text) = expanded(4 * document.len() + FLOAT_ZEROS_MAX) {
+                out.push_str(&text);
+            } else if let Ok(text) = expanded(*zeros) {
+                *zeros = zeros.saturating_sub(text.len());
+                // An event is one line.
+                out.push_str(&document.replace(['\n', '\r'], " "));
+            } else {
+                quote(&document, out);
             }
         }
-        Value::Array(array) => array.write_nested(["[", ", ", "]"], out, write_unexpanded),
-        Value::Record(record) => write_record(record, out, write_unexpanded),
+        Value::Array(array) => array.write_nested(["[", ", ", "]"], out, nested),
+        Value::Record(record) => write_record(record, out, &mut nested),
         other => write_value(other, out),
     }
 }
 
 fn object_with<'a>(
     members: impl IntoIterator<Item = (&'a str, &'a Value)>,
-    write: fn(&Value, &mut String),
+    write: &mut impl FnMut(&Value, &mut String),
 ) -> String {
     let mut members: Vec<_> = members.into_iter().collect();
     members.sort_by(|(a, _), (b, _)| key_order(a, b));
@@ -231,7 +257,7 @@ pub fn write_value(value: &Value, out: &mut String) {
         }
         Value::Logical(_) if let Some(array) = numbers::as_array(value) => write_value(&array, out),
         Value::Array(array) => array.write_nested(["[", ", ", "]"], out, write_value),
-        Value::Record(record) => write_record(record, out, write_value),
+        Value::Record(record) => write_record(record, out, &mut write_value),
         Value::Timestamp(us) => quote(&iso_8601(*us, ""), out),
         Value::TimestampTz(us) => quote(&iso_8601(*us, "+00:00"), out),
         Value::Logical(v) if v.data_type().is_json() => {
@@ -257,7 +283,7 @@ pub fn write_value(value: &Value, out: &mut String) {
     }
 }
 
-fn write_record(record: &Record, out: &mut String, write: fn(&Value, &mut String)) {
+fn write_record(record: &Record, out: &mut String, mut write: &mut dyn FnMut(&Value, &mut String)) {
     let mut members = Vec::new();
     record.shown(|_, field, value| members.push((field.name.clone(), value)));
     // The last of equal keys is kept.
@@ -265,7 +291,7 @@ fn write_record(record: &Record, out: &mut String, write: fn(&Value, &mut String
     members.sort_by(|(a, _), (b, _)| key_order(a, b));
     members.dedup_by(|(a, _), (b, _)| a == b);
     let members = members.iter().map(|(key, value)| (&**key, value));
-    out.push_str(&object_with(members, write));
+    out.push_str(&object_with(members, &mut write));
 }
 
 /// Appends a value as `to_jsonb` writes it. Unlike [`write_value`], it writes a geometry as GeoJSON, which has no M and
@@ -277,7 +303,7 @@ pub fn write_jsonb(value: &Value, out: &mut String) {
         }
         Value::Logical(own) if own.data_type() == HSTORE => write_text(value, out),
         Value::Array(array) => array.write_nested(["[", ", ", "]"], out, write_jsonb),
-        Value::Record(record) => write_record(record, out, write_jsonb),
+        Value::Record(record) => write_record(record, out, &mut write_jsonb),
         other => write_value(other, out),
     }
 }

@@ -20,6 +20,7 @@ pub mod routine;
 pub mod schedule;
 pub mod subscription;
 pub(crate) mod tablespace;
+pub mod upgrade;
 pub mod user_type;
 pub mod view;
 pub mod webhook;

@@ -79,6 +79,22 @@ pub(super) async fn store(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) 
     Ok(())
 }
 
+/// Makes the records of all definitions that have SQL and no record.
+pub(super) async fn store_missing(ddl: &DdlContext) -> Result<()> {
+    let now = ddl.catalog();
+    let tables = now.all_collections().map(Holder::Table);
+    let views = now.stored_queries().map(|own| Holder::View(own));
+    let types = now.all_types().map(|own| Holder::Type(own));
+    for holder in tables.chain(views).chain(types) {
+        if holder.uses().is_some_and(|uses| uses.0.is_none())
+            && let Some(used) = holder.find_used(&now)
+        {
+            write(ddl, holder, Uses(Some(Arc::new(used)))).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn write(ddl: &DdlContext, holder: Holder<'_>, uses: Uses) -> Result<()> {
     match holder {
         Holder::Table(table) => {

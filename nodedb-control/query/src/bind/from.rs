@@ -18,6 +18,7 @@ use sqlparser::ast;
 use super::declared::{in_common, or_plain};
 use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case};
 use super::recursive::Working;
+use super::routine::operator::Use;
 use super::state::Nesting;
 use super::{
     Binder, asof, collation, document, history, lock, recursive, resolution, resolve, rows_from,
@@ -181,7 +182,7 @@ impl Binder<'_> {
                 &names,
             );
             let sides = ((left, left_scope), (right, right_scope));
-            let (rel, mut scope) = self.join_using(kind, sides.0, sides.1, &names)?;
+            let (rel, mut scope) = self.join_using(kind, sides.0, sides.1, (&names, join))?;
             if let Some(alias) = alias {
                 scope.name_merged(alias, &names)?;
             }
@@ -221,8 +222,14 @@ impl Binder<'_> {
         kind: JoinKind,
         (left, left_scope): (Rel, Scope),
         (right, right_scope): (Rel, Scope),
-        names: &[String],
+        (names, join): (&[String], &ast::Join),
     ) -> Result<(Rel, Scope)> {
+        // The position tells whether a user's `=` can be meant. Finding it walks the whole right side.
+        let mut site = ast::Ident::new("using");
+        if !self.context.catalog.indirect_routines().is_empty() {
+            site.span = ast::Spanned::span(&join.relation);
+        }
+        let site = ast::Expr::Identifier(site);
         if !names.is_empty() {
             resolution::record_join(&mut self.definition, names.len());
         }
@@ -238,7 +245,12 @@ impl Binder<'_> {
             let l = one_column(&left_scope, name, "left")?;
             let r = one_column(&right_scope, name, "right")?;
             let (le, re) = (self.value_of(&l, false), self.value_of(&r, false));
-            terms.push(self.compare(CompareOp::Eq, le.clone(), re.clone())?);
+            terms.push(self.compare_as(
+                Use::implied("=", &site),
+                CompareOp::Eq,
+                le.clone(),
+                re.clone(),
+            )?);
             hidden.extend([l.id, r.id]);
             self.statement.permissions.names_all([&l, &r]);
             let value = self.merged_value(kind, le, re)?;
@@ -726,6 +738,7 @@ pub(super) fn named(
         columns,
         merged: Vec::new(),
         scan: None,
+        view: None,
         scalar: false,
         document: None,
         renamed: Default::default(),

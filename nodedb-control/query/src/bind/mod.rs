@@ -164,13 +164,13 @@ pub use routine::body::{check_body, result_of};
 pub use routine::callers::{CallSite, Operands, operator_schemas, schema_of_call};
 pub use routine::define::{declared_type, routine_of};
 pub use routine::plpgsql;
-pub use routine::reach::{may_grant_access, read_by_rules};
+pub use routine::reach::{may_grant_access, read_by_rules, reads_own_writes};
 pub use routine::{has_built_in_meaning, is_built_in, is_fallback};
 pub use select::output_name;
 pub use stored::{Place, rebound, with_renamed_routine};
 pub use system_column::INTERNAL_CTID;
 pub use trial::Trial;
-pub use type_name::{check_column_type, resolve_type};
+pub use type_name::{check_column_type, refuse_hidden_type, resolve_type};
 pub use variable::{
     Conflict, Variable, VariableUse, Variables, no_record_field, unassigned_record,
 };

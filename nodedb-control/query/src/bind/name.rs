@@ -36,6 +36,8 @@ pub(super) struct NamedRelation {
     pub merged: Vec<ColumnId>,
     /// The relation's scan, if the relation is a table.
     pub scan: Option<Arc<Scan>>,
+    /// The relation's definition, if it is a view.
+    pub view: Option<Arc<nodedb_types::schema::View>>,
     /// Whether the relation is a scalar function in `FROM`. If so, the relation's name can be used as an expression for the
     /// function's value.
     pub scalar: bool,
@@ -150,6 +152,7 @@ impl Scope {
             merged: columns.iter().map(|c| c.id).collect(),
             columns,
             scan: None,
+            view: None,
             scalar: false,
             document: None,
             renamed: Renamed::default(),

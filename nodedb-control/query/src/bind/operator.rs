@@ -539,7 +539,11 @@ impl Binder<'_> {
         if let Some(escape) = escape {
             arguments.push(self.expr(escape)?);
         }
+        let used = Use::implied(if negated { "!~" } else { "~" }, pattern);
         let pattern = self.call("similar_to_escape", arguments, span)?;
+        if let Some(call) = user::bind(self, used, &[&left, &pattern])? {
+            return Ok(call);
+        }
         let call = self.call("~", vec![left, pattern], span)?;
         Ok(if negated { call.negate() } else { call })
     }

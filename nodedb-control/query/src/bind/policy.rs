@@ -236,6 +236,7 @@ pub(super) fn new_policy(
         columns: named,
         merged: Vec::new(),
         scan: None,
+        view: None,
         scalar: false,
         renamed: resolve::renamed_own(&binder.definition, collection, columns),
         source: None,

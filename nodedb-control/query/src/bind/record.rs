@@ -668,8 +668,12 @@ pub(super) fn field_at(row: Expr, at: usize, data_type: DataType) -> Expr {
 
 /// The row type of a table, if a relation has its columns under their own names.
 fn table_type(relation: &NamedRelation) -> Result<Option<RowType>> {
-    let table = relation.scan.as_ref().map(|scan| &scan.collection);
     let names = || relation.columns.iter().map(|column| &column.name);
+    if let Some(view) = &relation.view {
+        let is_whole = view.columns.iter().map(|(name, _)| name).eq(names());
+        return is_whole.then(|| RowType::of_view(view)).transpose();
+    }
+    let table = relation.scan.as_ref().map(|scan| &scan.collection);
     let table = table.filter(|table| table.shown().map(|(_, column)| &column.name).eq(names()));
     table.map(|table| RowType::of_table(table)).transpose()
 }

@@ -77,10 +77,12 @@ impl Binder<'_> {
                 self.compare_ast(op, l[at], r[at])
             });
         }
+        let site = r;
         let (l, r) = (self.constructor_fields(l)?, self.constructor_fields(r)?);
         by_columns(op, (l.len(), r.len()), |op, at| {
             let (l, r) = (self.copy(&l[at])?, self.copy(&r[at])?);
-            self.compare(op, l, r)
+            let used = super::routine::operator::Use::implied(op.symbol(), site);
+            self.compare_as(used, op, l, r)
         })
     }
 

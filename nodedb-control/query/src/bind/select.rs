@@ -481,6 +481,9 @@ impl Binder<'_> {
         if !tail.limits.is_some() && keys.is_empty() && sets.is_empty() {
             super::set_config::hoist_items(self, &rel, &mut items)?;
         }
+        if self.statement.effects.names_set_config == Some(true) {
+            super::set_config::refuse_late_reads(&items)?;
+        }
         let shape = search::Shape {
             has_where: select.selection.is_some(),
             is_plain: !is_grouped && !is_distinct && qualify.is_none() && sets.is_empty(),

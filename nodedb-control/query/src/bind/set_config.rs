@@ -10,7 +10,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{Rel, SetCallKind};
 use nodedb_expr::routine::{Internal, Language, Routine};
 use nodedb_planner::relational::lazy::stands_alone;
-use nodedb_types::Result;
+use nodedb_types::{Failure, Result};
 
 use super::Binder;
 
@@ -75,6 +75,25 @@ pub(super) fn hoist_from(binder: &mut Binder<'_>, rel: &mut Rel) -> Result<()> {
     }
     if is_one_row(rel) && has_set_config(&rel.routines()) && stands_alone(rel) {
         binder.compute_first(rel)?;
+    }
+    Ok(())
+}
+
+/// Fails with 0A000 if a subquery of a select list may read a setting that an earlier item changes, unless that item runs
+/// before the statement. The subquery would run first, and read the old value.
+pub(super) fn refuse_late_reads(items: &[(String, Expr)]) -> Result<()> {
+    let may_read = |own: &Arc<Routine>| match own.language {
+        Language::Internal(function) => function == Internal::CurrentSetting,
+        _ => !own.is_immutable(),
+    };
+    let reads =
+        |e: &Expr| matches!(e, Expr::Subquery(own) if own.rel.routines().iter().any(may_read));
+    let mut later = items.iter().map(|(_, e)| e);
+    if later.any(|e| e.calls_routine() && has_set_config(&e.routines()))
+        && later.any(|e| e.any(reads))
+    {
+        let failure = Failure::unsupported("a subquery that may read a setting after set_config");
+        return Err(failure.with_hint("Call set_config in an earlier statement."));
     }
     Ok(())
 }

@@ -371,7 +371,8 @@ impl Binder<'_> {
         let data_type = first.data_type();
         let (first, shared) = self.share(first);
         let compared = self.copy(&first)?;
-        let equal = self.compare(CompareOp::Eq, compared, second)?;
+        let used = super::routine::operator::Use::implied("=", b);
+        let equal = self.compare_as(used, CompareOp::Eq, compared, second)?;
         let case = Expr::Case {
             branches: vec![(equal, Expr::Constant(Value::Null, data_type))],
             otherwise: Box::new(first),

@@ -39,6 +39,33 @@ pub fn check_column_type(column: &str, of: DataType) -> Result<()> {
     }
 }
 
+/// Fails with 0A000 if a name without a schema has given `found`, the type of a built-in extension, although the search path
+/// has a user's type of that name. PostgreSQL would take that one. `find` returns its name.
+pub fn refuse_hidden_type(
+    written: &ast::DataType,
+    found: DataType,
+    find: impl FnOnce(&str) -> Option<RelationName>,
+) -> Result<()> {
+    use ast::ArrayElemTypeDef::SquareBracket;
+    let name = match written {
+        ast::DataType::Array(SquareBracket(element, _)) => {
+            return refuse_hidden_type(element, found, find);
+        }
+        ast::DataType::Custom(name, modifiers) if name.0.len() == 1 && modifiers.is_empty() => {
+            schema_and_name(name)?.1
+        }
+        _ => return Ok(()),
+    };
+    let is_of_extension = nodedb_expr::extension::Package::of_type(found.oid().into()).is_some();
+    let is_built_in = is_of_extension && nodedb_expr::user_type::takes_precedence(&name);
+    let Some(own) = is_built_in.then(|| find(&name)).flatten() else {
+        return Ok(());
+    };
+    let what = format!("the name {name} for both a built-in and a user-defined type");
+    let hint = format!("Write {}.{name} or pg_catalog.{name}.", own.schema());
+    Err(Failure::unsupported(what).with_hint(hint))
+}
+
 /// Returns the type `of`, updated to refer to its current definition in `catalog`.
 pub(crate) fn current_type(catalog: &dyn Catalog, of: DataType) -> DataType {
     let find = |oid| {
@@ -60,6 +87,12 @@ impl Binder<'_> {
 
     pub(super) fn declared_type(&mut self, written: &ast::DataType) -> Result<Declared> {
         let found = declared(written, &mut |name| self.catalog_type(name))?;
+        if !self.source.path.is_of_definitions() && !self.statement.rows.is_in_definition {
+            refuse_hidden_type(written, found.data_type, |name| {
+                let exists = |name: &RelationName| self.context.catalog.user_type(name).is_some();
+                Some(find_relation(&self.names(false), None, name, exists)).filter(exists)
+            })?;
+        }
         self.pin_type(found.data_type);
         Ok(found)
     }

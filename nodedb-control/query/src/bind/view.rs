@@ -202,6 +202,8 @@ pub(super) fn bind(
         });
     let mut relation = named(view.name.to_string(), columns.collect(), alias)?;
     relation.schema = alias.is_none().then(|| view.name.schema().to_owned());
+    // The views that the server builds have no id, and so no type.
+    relation.view = (view.id.0 != 0).then(|| view.clone());
     Ok(if super::end_user::is_barrier(binder, view) {
         (super::end_user::behind_barrier(binder, bound.rel), relation)
     } else {

@@ -75,6 +75,19 @@ pub(super) async fn run_rule(
     let catalog = session.catalog();
     let view = catalog.view(&data.table.name);
     let view = view.ok_or_else(|| Failure::internal("a rule without its view"))?;
+    // PostgreSQL runs each action once for all rows, so none of them sees another.
+    if data.is_second_row {
+        let context = nodedb_query::BindContext {
+            catalog: session.session_catalog(catalog.clone()),
+            session: &session.info,
+            text: "",
+        };
+        if nodedb_query::reads_own_writes(&context, &rule.routine) {
+            let what = "writing several rows through a rule that reads a table which it writes";
+            let hint = "Write one row in each statement, or use an INSTEAD OF trigger.";
+            return Err(Failure::unsupported(what).with_hint(hint));
+        }
+    }
     let of = RowType::of_view(view)?;
     let fields = of.fields().unwrap_or_default();
     let mut arguments = Vec::new();

@@ -241,8 +241,9 @@ fn of_activity() -> Vec<Arc<Collection>> {
                 ("created_ms", Int8, true),
                 ("request", Uuid, true),
                 ("reply", text, false),
-                ("database", Int8, true),
-                ("role", Int8, true),
+                // Format 9 lacks these two.
+                ("database", Int8, false),
+                ("role", Int8, false),
             ],
         ),
         table(

@@ -127,6 +127,11 @@ impl Cluster {
         self.role.send_modify(|role| *role = to.max(*role));
     }
 
+    /// Whether no node can have a release of format 9 any longer. That supports the cluster versions up to 5.
+    pub fn has_left_format_9(&self) -> bool {
+        self.replica.active_version() > 5
+    }
+
     /// Whether this node is the leader and holds its lease, so that it can serve all statements.
     pub fn is_leading(&self) -> bool {
         self.role() == Role::Leading && self.replica.holds_lease()

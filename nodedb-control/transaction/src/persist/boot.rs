@@ -1,6 +1,6 @@
 //! Loads the catalog at startup, before sessions are accepted.
 //!
-//! 1. Missing system collections are created. An interrupted first startup may have left only some.
+//! 1. Missing system collections and columns are created. An interrupted first startup or an older format has only some.
 //! 2. The catalog is read from its rows.
 //! 3. Objects on the cores without a row are left from uncommitted schema changes, and are dropped. On a full disk this
 //!    continues in the background, since no statement can name them.
@@ -35,6 +35,7 @@ use crate::node::Worker;
 pub fn boot(worker: &Rc<Worker>) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(async move {
         let reports = reports(worker).await?;
+        super::upgrade::note(worker, &reports).await?;
         make_system_collections(worker, &reports).await?;
         let mut catalogs = read(worker, &Scope::All).await?;
         if let Some(first) = catalogs.first()
@@ -84,7 +85,8 @@ async fn make_system_collections(worker: &Worker, reports: &[CoreReport]) -> Res
     for collection in system::all() {
         for core in worker.dispatcher.all_cores() {
             let known = &reports[core.0 as usize].collections;
-            if !known.iter().any(|c| c.id == collection.id) {
+            let own = known.iter().find(|own| own.id == collection.id);
+            if own.is_none_or(|own| own.columns.len() < collection.columns.len()) {
                 let create = SchemaStep::CreateCollection(collection.clone());
                 step(worker, core, create).await?;
             }

@@ -61,7 +61,11 @@ async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result
     if since.is_none() || cluster.replica.changed(system::HISTORIES) > before {
         // If this is dropped or fails, the next call reads all again.
         let at = read_at.take();
-        super::lineage::load(worker).await?;
+        match super::lineage::load(worker).await {
+            // A cluster of format 9 has no such table until a newer node has led.
+            Err(failure) if failure.retry() && !cluster.has_left_format_9() => {}
+            loaded => loaded?,
+        }
         *read_at = at;
     }
     if closed > before && cluster.replica.changed(system::SEQUENCE_VALUES) > before {

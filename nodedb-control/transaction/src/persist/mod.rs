@@ -23,3 +23,4 @@ pub mod store;
 mod stream_history;
 pub mod subscription;
 pub mod sync;
+pub mod upgrade;

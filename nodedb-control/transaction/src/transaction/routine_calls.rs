@@ -46,6 +46,8 @@ pub struct TriggerData {
     pub event: Event,
     /// The value of `pg_trigger_depth()` inside the trigger function.
     pub depth: usize,
+    /// Whether this is the second row of a statement that writes a view.
+    pub is_second_row: bool,
     /// The `OLD` row, with one value for each column of the table, including hidden columns.
     pub old: Option<Vec<Value>>,
     pub new: Option<Vec<Value>>,

@@ -7,7 +7,7 @@
 //! | 3. unique | for each write, in their order; at once if routines can see the rows | [`Pipeline::finish`] |
 //! | 4. foreign key and portion | the same; referential actions and remainders are new writes, which join the queue | [`Pipeline::finish`] |
 //! | 5. model budget, sync and audit | the same | [`Pipeline::finish`] |
-//! | 6. `AFTER` triggers | the same, after the checks that are collected so far | [`Pipeline::finish`] |
+//! | 6. `AFTER` triggers | the same, after the checks that are collected so far; a few before stage 4 | [`Pipeline::finish`] |
 //! | 7. checks of foreign keys and exclusion constraints | once, when the queue is empty; in a restricted session, new references also before routines see the rows | [`Pipeline::finish`] |
 //!
 //! [`is_needed`] must know about each stage: other writes pass only stage 2, and may run without a transaction.
@@ -478,6 +478,18 @@ impl Pipeline {
                 )
                 .await?;
             }
+            let early = trigger::with_early(command, &written);
+            if let Some(triggers) = early {
+                Box::pin(trigger::before_references(
+                    context,
+                    command,
+                    (&written, triggers),
+                ))
+                .await?;
+            }
+            let later = early.map(|_| context.after_routines());
+            let context = later.as_deref().unwrap_or(context);
+            let command = context.command.as_ref().unwrap_or(command);
             if !written.changes.is_empty()
                 && !written
                     .triggers

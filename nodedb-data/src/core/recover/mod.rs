@@ -76,6 +76,7 @@ async fn recover_all(state: &Rc<State>, reserve: Option<Arc<Reserve>>) -> Result
         database: config.database,
         shards: config.shards,
         is_replica: state.replication.is_some(),
+        has_synced: true,
     };
     // Every core verifies all files for itself: the end of a chain that one of them logs is final.
     let usage = Usage::Starting(config.epoch, state.watermarks.synced().clone());

@@ -70,6 +70,7 @@ fn directory() -> Directory {
         database: 0,
         shards: 4,
         is_replica: false,
+        has_synced: true,
     }
 }
 

@@ -215,3 +215,27 @@ fn new_rows_are_found_and_a_far_filter_ends_in_a_scan() {
     let ranked = model.rank(&query, &(1..=3001).collect(), Search::with_ef(10));
     assert_eq!((ranked.how, ranked.rows[1].0), ("walk", 0.0));
 }
+
+#[test]
+fn copies_of_one_vector_hide_no_nearer_row() {
+    let mut model = Model::new(Metric::L2, testing::resident_pages());
+    for id in 1..=2000 {
+        let vector = model.vector();
+        model.put(
+            id,
+            Some(if id % 4 == 0 {
+                vec![0.3; DIMENSIONS]
+            } else {
+                vector
+            }),
+        );
+    }
+    model.finish();
+    let allowed: RowSet = (1..=2000).collect();
+    for _ in 0..20 {
+        let query = Vec::from_iter(model.vector().iter().map(|own| 0.3 + own / 8.0));
+        let exact = model.rank(&query, &allowed, Search::Exact);
+        let found = model.rank(&query, &allowed, Search::with_ef(24));
+        assert_eq!(found.rows[..K], exact.rows[..K]);
+    }
+}

@@ -4,7 +4,8 @@
 //! rows that background work has not reached yet. So distances are exact, and new rows are found at once.
 //!
 //! The size of the allowed set gives both costs beforehand. A filter that is correlated with the vectors can make a
-//! walk much longer, so it has a limit. After the limit, or with fewer than k rows, all allowed rows are scanned.
+//! walk much longer, so it has a limit. After the limit, with fewer than k rows, or among many copies of one vector, all
+//! allowed rows are scanned.
 
 use nodedb_bridge::op::vector::{Effort, Search, filter_class};
 use nodedb_types::limits::VECTOR_WALK_VISITS_MAX;
@@ -28,6 +29,8 @@ const ROWS_PER_VISIT: u64 = 10;
 const ROWS_PER_VISIT_WITHOUT_CODES: u64 = 2;
 /// With one stale node for so many others, the graph is not used until a sweep has repaired it.
 const NODES_PER_STALE_MIN: u64 = 4;
+/// So many nodes at one distance are no coincidence.
+const COPIES_MIN: usize = 8;
 
 /// The state of a running nearest-neighbour search on one shard.
 pub struct VectorRanking {
@@ -230,6 +233,20 @@ fn unlinked_among(graph: &Graph, allowed: &RowSet) -> RowSet {
     rows
 }
 
+/// Whether many copies of one vector have ended a walk. They take the places of the nodes through which nearer ones are reached,
+/// and each page of a result would get other copies.
+fn is_full_of_copies(walk: &Walk, k: usize) -> bool {
+    let found = walk.found();
+    let Some(farthest) = found.iter().max() else {
+        return false;
+    };
+    let copies = found
+        .iter()
+        .filter(|own| own.is_as_far_as(*farthest))
+        .count();
+    copies >= COPIES_MIN && found.len() - copies < k.max(found.len() / 2)
+}
+
 impl Walking {
     /// Gives the candidates, or `None` if the walk is abandoned.
     fn run(
@@ -261,7 +278,7 @@ impl Walking {
             walk.descend();
         }
         self.report.visits = walk.visits;
-        if walk.visits > self.visits_max || walk.found().len() < k {
+        if walk.visits > self.visits_max || walk.found().len() < k || is_full_of_copies(walk, k) {
             return Ok(None);
         }
         // Nodes may have left the graph during the walk.

@@ -97,7 +97,10 @@ impl Change {
 
     /// Converts the change event to a result row of `SELECT … FROM STREAM`. [`STREAM_COLUMNS`] lists the columns.
     pub fn into_row(self) -> [Value; STREAM_COLUMNS.len()] {
-        let json = |text: Option<String>| text.map_or(Value::Null, Value::Jsonb);
+        let json = |text: Option<String>| {
+            text.map(json::event_jsonb)
+                .map_or(Value::Null, Value::Jsonb)
+        };
         [
             Value::Int8(self.event.commit_ts.0 as i64),
             Value::Text(self.event.op.to_owned()),

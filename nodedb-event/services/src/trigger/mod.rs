@@ -79,6 +79,7 @@ impl Planned {
             arguments: Vec::new(),
             role: None,
             trigger: Some(TriggerData {
+                is_second_row: false,
                 definition: trigger.definition.clone(),
                 table: self.table.clone(),
                 event: trigger.event,
@@ -275,12 +276,12 @@ impl Handler for AsyncTrigger {
             event_of(event).name(),
         );
         let object = |row: &Row| match row {
-            Some(row) => Value::Jsonb(json::event_object(
+            Some(row) => Value::Jsonb(json::event_jsonb(json::event_object(
                 change
                     .table
                     .shown()
                     .map(|(at, column)| (&*column.name, &row[at])),
-            )),
+            ))),
             None => Value::Null,
         };
         let mut payload = format!("{{\"op\":\"{op}\",\"old\":");

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use nodedb_expr::routine::{Language, Routine, Words};
 use nodedb_expr::user_type::Body;
+use nodedb_sql::normalize::{Piece, pieces};
 use nodedb_types::trigger::Trigger;
 use nodedb_types::{Collection, CollectionId};
 
@@ -99,6 +100,23 @@ pub fn read_by_rules(context: &BindContext<'_>, tables: &[&Collection]) -> Vec<C
     let mut all = context.catalog.collections();
     all.retain(|own| (roots.as_ref()).is_none_or(|roots| roots.contains(&root(context, own))));
     all.iter().map(|own| own.id).collect()
+}
+
+/// Whether the actions of a rule may read a table that they write, other than as the target of the write.
+pub fn reads_own_writes(context: &BindContext<'_>, rule: &Routine) -> bool {
+    let all = Vec::from_iter(pieces(&rule.source).filter(|own| !own.is_blank));
+    // A name before a dot is a schema, or it qualifies a column.
+    let is_name = |pair: &&[Piece<'_>]| pair[1].text != "." && pair[0].text != ".";
+    let (mut written, mut read, mut before) = (Words::default(), Words::default(), ["", ""]);
+    for name in all.windows(2).filter(is_name).map(|pair| pair[0].text) {
+        match before {
+            ["INSERT", "INTO"] | ["DELETE", "FROM"] | [_, "UPDATE"] => written.add(name),
+            _ => read.add(name),
+        }
+        before = [before[1], name];
+    }
+    let tables = reached(context, read).map(|all| all.tables);
+    tables.is_none_or(|all| all.iter().any(|own| written.has(&own.name)))
 }
 
 /// The topmost partitioned table above a table, or else the table itself.

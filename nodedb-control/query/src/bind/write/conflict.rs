@@ -340,6 +340,7 @@ fn excluded_of_table(table: &Collection, proposed: &[NamedColumn]) -> NamedRelat
         columns: table.shown().map(|(at, _)| proposed[at].clone()).collect(),
         merged: Vec::new(),
         scan: None,
+        view: None,
         scalar: false,
         document: table.document().map(|at| proposed[at].id),
     }

@@ -52,13 +52,20 @@ impl Snapshot {
 
     /// Resolves a type name in a declaration. Returns the data type, and also the domain if the name refers to one.
     pub fn declared(&self, written: &ast::DataType) -> Result<Declared> {
-        declared(written, &mut |name| {
+        let found = declared(written, &mut |name| {
             // Users cannot create types there, so such a name is that of a built-in type.
             match nodedb_expr::name::schema_and_name(name)?.0.as_deref() {
                 Some(nodedb_expr::name::PG_CATALOG) => Ok(None),
                 _ => self.named_type(&self.type_name(name)?),
             }
-        })
+        })?;
+        if !self.path().is_of_definitions() {
+            nodedb_query::refuse_hidden_type(written, found.data_type, |name| {
+                let name = self.type_name(&nodedb_sql::name::ident(name).into()).ok()?;
+                self.user_type(&name).is_some().then_some(name)
+            })?;
+        }
+        Ok(found)
     }
 
     pub fn named_type(&self, name: &RelationName) -> Result<Option<Declared>> {

@@ -81,6 +81,7 @@ impl DeferredCheck for Queued {
                 arguments: Vec::new(),
                 role: Some(self.role),
                 trigger: Some(TriggerData {
+                    is_second_row: false,
                     definition: trigger.clone(),
                     ..self.data.clone()
                 }),

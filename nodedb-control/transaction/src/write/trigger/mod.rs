@@ -5,7 +5,8 @@
 //!
 //! 1. `BEFORE` statement triggers, once for each table and event of a statement.
 //! 2. For each row, its `BEFORE` or `INSTEAD OF` triggers and then its write ([`row_by_row`]).
-//! 3. After the foreign keys, the `AFTER` triggers of each row. A deferred one is queued for the commit ([`deferred`]).
+//! 3. After the foreign keys, the `AFTER` triggers of each row. A deferred one is queued for the commit ([`deferred`]). Some
+//!    fire before the foreign keys ([`before_references`]).
 //! 4. `AFTER` statement triggers, once for all levels of a cascade within one table.
 //!
 //! Each trigger runs as the role of the write that has caused it, however late it fires (S3).
@@ -81,6 +82,7 @@ fn invocation(
         arguments: Vec::new(),
         role,
         trigger: Some(TriggerData {
+            is_second_row: false,
             definition: trigger.definition.clone(),
             table: table.clone(),
             event: trigger.event,
@@ -210,14 +212,43 @@ fn firing(written: &Written, event: Event) -> Option<Firing> {
     ))
 }
 
-/// Fires the `AFTER` triggers of a write. As in PostgreSQL, a statement trigger fires once, after the last of the writes
-/// that are known by then. `later` has the writes that follow this one.
-pub(super) async fn after(
+/// In PostgreSQL a referential action is a trigger whose name begins so, and triggers fire in the order of their names.
+const REFERENTIAL_TRIGGER: &str = "RI_ConstraintTrigger";
+
+/// Whether an `AFTER` row trigger fires before the foreign keys that refer to its table are enforced.
+fn is_early(command: &Command, table: &Arc<Collection>, trigger: &PlannedTrigger) -> bool {
+    let is_referenced = || {
+        let catalog = command.transaction.catalog();
+        let mut family = catalog.ancestors(table).chain([table]);
+        family.any(|own| catalog.references_to(own.id).next().is_some())
+    };
+    trigger.event != Event::Insert
+        && &*trigger.definition.name < REFERENTIAL_TRIGGER
+        && is_referenced()
+}
+
+/// The triggers of a write, if [`before_references`] has any to fire.
+pub(super) fn with_early<'a>(command: &Command, written: &'a Written) -> Option<&'a Triggers> {
+    let is_due = |own| is_early(command, &written.collection, own);
+    (written.triggers.as_deref()).filter(|triggers| triggers.all.iter().any(is_due))
+}
+
+/// Fires the `AFTER` row triggers of a write that still see the referencing rows.
+pub(super) async fn before_references(
     context: &StatementContext,
     command: &Command,
     (written, triggers): (&Written, &Triggers),
-    later: &VecDeque<Written>,
-    postponed: &mut Postponed,
+) -> Result<()> {
+    let is_due = |own: &PlannedTrigger| is_early(command, &written.collection, own);
+    after_rows(context, command, (written, triggers), &is_due).await
+}
+
+/// Fires some of the `AFTER` row triggers for each row of a write.
+async fn after_rows(
+    context: &StatementContext,
+    command: &Command,
+    (written, triggers): (&Written, &Triggers),
+    is_due: &dyn Fn(&PlannedTrigger) -> bool,
 ) -> Result<()> {
     let table = &written.collection;
     let mut transitions = Vec::new();
@@ -233,7 +264,10 @@ pub(super) async fn after(
             values(&change.before),
             values(&change.after),
         );
-        for trigger in triggers.of(Timing::After, true, event) {
+        for trigger in triggers
+            .of(Timing::After, true, event)
+            .filter(|own| is_due(own))
+        {
             context.deadline.check()?;
             if !context.fires(trigger, (old, new), written.role).await? {
                 continue;
@@ -251,6 +285,21 @@ pub(super) async fn after(
             }
         }
     }
+    Ok(())
+}
+
+/// Fires the other `AFTER` triggers of a write. As in PostgreSQL, a statement trigger fires once, after the last of the writes
+/// that are known by then. `later` has the writes that follow this one.
+pub(super) async fn after(
+    context: &StatementContext,
+    command: &Command,
+    (written, triggers): (&Written, &Triggers),
+    later: &VecDeque<Written>,
+    postponed: &mut Postponed,
+) -> Result<()> {
+    let table = &written.collection;
+    let is_due = |own: &PlannedTrigger| !is_early(command, table, own);
+    after_rows(context, command, (written, triggers), &is_due).await?;
     for event in triggers.events.iter().rev().copied() {
         let Some(own) = firing(written, event) else {
             continue;

@@ -65,6 +65,8 @@ struct Writer<'a> {
     done: Done,
     memory: Charge,
     changes: Vec<Change>,
+    /// The rows of a view that have reached its triggers.
+    view_rows: u64,
 }
 
 impl<'a> Write<'a> {
@@ -101,6 +103,7 @@ impl<'a> Write<'a> {
             done: Done::default(),
             memory: Charge::new(context.account()),
             changes: Vec::new(),
+            view_rows: 0,
         }
     }
 }
@@ -338,6 +341,7 @@ impl Writer<'_> {
             let mut invocation = invocation(table, trigger, self.context.nested_role());
             if let Some(data) = &mut invocation.trigger {
                 (data.old, data.new) = (row.old.clone(), row.new.clone());
+                data.is_second_row = self.view_rows == 2;
             }
             let Some(mut returned) = call(self.context, invocation).await? else {
                 return Ok(false);
@@ -363,6 +367,7 @@ impl Writer<'_> {
     /// A row of a view, which its triggers write.
     async fn instead(&mut self, batch: &RecordBatch, at: usize) -> Result<()> {
         let mut row = self.sink.candidate(batch, at)?;
+        self.view_rows += 1;
         if !self.fire(Timing::InsteadOf, &mut row).await? {
             return Ok(());
         }
