@@ -22,7 +22,7 @@ pub(crate) const FIRST: u16 = 3;
 /// The lowest cluster version that this program supports.
 pub const OLDEST: u16 = 3;
 /// The highest cluster version that this program supports.
-pub const NEWEST: u16 = 9;
+pub const NEWEST: u16 = 10;
 
 /// The version that introduced Raft entries with compressed WAL records.
 pub(crate) const COMPRESSED_ENTRIES: u16 = 4;

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use self::key::{DirectoryKey, Key, Secret};
 
 /// The version of the data directory format that this build reads and writes. It also covers the rows of the catalog.
-pub const FORMAT: u32 = 12;
+pub const FORMAT: u32 = 13;
 /// The oldest version that this build opens in place. It never rises, because released data opens in every later version. A
 /// directory or a backup of a version outside of this range is refused.
 pub const OLDEST_FORMAT: u32 = 9;

@@ -94,6 +94,7 @@ states! {
     NoActiveTransaction = "25P01", "there is no transaction in progress";
     InFailedTransaction = "25P02", "the transaction has failed and must be rolled back";
     IdleInTransactionTimeout = "25P03", "the session was idle in a transaction for too long";
+    TransactionTimeout = "25P04", "the transaction has lasted longer than transaction_timeout";
     InvalidStatementName = "26000", "no such prepared statement";
     InvalidAuthorization = "28000", "the connection is not allowed";
     InvalidPassword = "28P01", "the password is wrong, or there is no such user";

@@ -71,4 +71,4 @@ def check(site):
     site.ndb("cluster", "recover", "--accept-data-loss", "--data-dir", replicas[0].data_dir)
     replicas[0].options = ["--cluster-port", "0"]
     replicas[0].start()
-    eventually(replicas[0], "SELECT role, active_version FROM ndb_nodes", [("leader", 9)])
+    eventually(replicas[0], "SELECT role, active_version FROM ndb_nodes", [("leader", 10)])

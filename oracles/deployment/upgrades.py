@@ -114,7 +114,7 @@ def check(site):
             continue
         raise AssertionError(f"{statement} has run at cluster version 3")
     versions = "SELECT active_version, max_version FROM ndb_nodes ORDER BY id"
-    eventually(second, versions, [(3, 3), (3, 9), (3, 9)])
+    eventually(second, versions, [(3, 3), (3, 10), (3, 10)])
     site.refused("needs cluster version 4", "serve", "--data-dir", "early", "--no-vote", *site.joining(second))
     check_nothing_is_erased(second)
     # An absent node holds the version back too.
@@ -125,7 +125,7 @@ def check(site):
     same([new_records(node) for node in nodes], [[], [], []])
 
     start(first, True)
-    eventually(first, versions, [(9, 9)] * 3)
+    eventually(first, versions, [(10, 10)] * 3)
     eventually(first, uses[0], [])
     # Memberships and marks need the active version.
     until("compressed entries", lambda: all(max(new_records(node, 4), default=0) > 1000 for node in nodes))
@@ -133,7 +133,7 @@ def check(site):
     victim.kill()
     same(site.refused("version", "serve", "--data-dir", victim.data_dir, "--cluster-port", "0", **old).returncode, 4)
     start(victim, True)
-    site.refused("cluster version 9 is active", "serve", "--data-dir", "late", *site.joining(first), **old)
+    site.refused("cluster version 10 is active", "serve", "--data-dir", "late", *site.joining(first), **old)
     eventually(first, "SELECT key_generation FROM ndb_nodes", [(1,)] * 3)
     site.ndb("cluster", "rotate-keys", "--data-dir", first.data_dir)
     load.advance(commits)

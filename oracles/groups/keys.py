@@ -22,8 +22,8 @@ from .harness import attempt, eventually, same
 
 TABLE = "CREATE TABLE t (id int PRIMARY KEY)"
 GENERATIONS = "SELECT DISTINCT key_generation FROM ndb_nodes"
-# The first bytes of a connection for requests in cluster version 9, and variants of the messages. See docs/format/raft.md.
-PREAMBLE = b"NDBC\x09\0\0\0\x02"
+# The first bytes of a connection for requests in cluster version 10, and variants of the messages. See docs/format/raft.md.
+PREAMBLE = b"NDBC\x0a\0\0\0\x02"
 HELLO_FOREIGN, REQUEST_NODES, REQUEST_LEADER, RESPONSE_NODES = 3, 9, 18, 8
 
 

@@ -3,7 +3,7 @@
 It makes one archive, and needs tar, zstd and fallocate. The archive has:
 
     server/, server-backup/         a killed server, and its full and incremental backup
-    encrypted/, encrypted-backup/   the same with the key in `master.key`, from format 12 on
+    encrypted/, encrypted-backup/   a smaller server with the key in `master.key`, from format 12 on
     cluster-1/ to cluster-3/        the nodes of a cluster, killed together
     lake/                           the files of their cold tables
     NAME.answers                    the questions for each of the three, with the release's answers, as JSON lines
@@ -32,9 +32,12 @@ OPTIONS = ["--resp-port", "0", "--outbound-allow", "127.0.0.1"]
 class Release:
     """The binary of a release. Its servers run in the working directory."""
 
-    def __init__(self, ndb: str, format_: int) -> None:
-        self.ndb, self.format = ndb, format_
-        self.databases = ["nodedb", "replayed"] if format_ >= FIRST_IN_PLACE else ["nodedb"]
+    def __init__(self, ndb: str, format_: int, is_encrypted: bool = False) -> None:
+        self.ndb, self.format, self.is_encrypted = ndb, format_, is_encrypted
+        self.databases = ["nodedb", "replayed"] if format_ >= FIRST_IN_PLACE and not is_encrypted else ["nodedb"]
+
+    def entries(self, phase: str, database: str) -> list[Entry]:
+        return entries(self.format, phase, database, self.is_encrypted)
 
     def command(self, *arguments: str) -> str:
         return subprocess.run([self.ndb, *arguments], check=True, stdout=subprocess.PIPE, text=True).stdout
@@ -42,15 +45,18 @@ class Release:
     def write(self, server: Server, backup: str | None = None) -> dict[str, str]:
         """Makes all subjects twice: before a checkpoint, and in the database `replayed` after it."""
         saving = [{"database": "nodedb", "sql": f"BACKUP TO '{os.path.abspath(backup)}'"}] if backup else []
-        statements = [*entries(self.format, "create", "nodedb"), {"database": "nodedb", "sql": "CHECKPOINT"}, *saving]
-        statements += [{"database": "nodedb", "sql": "CREATE DATABASE replayed"}]
-        statements += entries(self.format, "create", "replayed")
+        statements = [*self.entries("create", "nodedb"), {"database": "nodedb", "sql": "CHECKPOINT"}, *saving]
+        for database in self.databases[1:]:
+            statements += [
+                {"database": "nodedb", "sql": f"CREATE DATABASE {database}"},
+                *self.entries("create", database),
+            ]
         for database in self.databases:
-            statements += entries(self.format, "change", database)
+            statements += self.entries("change", database)
         return run(server, statements + saving)
 
     def answers(self, server: Server, saved: dict[str, str]) -> list[Entry]:
-        questions = [entry for database in self.databases for entry in entries(self.format, "ask", database)]
+        questions = [entry for database in self.databases for entry in self.entries("ask", database)]
         return ask(server, questions, saved)
 
     def killed(self, names: list[str], servers: list[Server], saved: dict[str, str]) -> list[Entry]:
@@ -98,12 +104,14 @@ class Release:
             Path("master.key").touch(0o600)
             Path("master.key").write_text(secrets.token_hex(32))
             shutil.copy("master.key", "kept")
-            answers["encrypted"] = self.single("encrypted", ["--key-file", "master.key"])
+            answers["encrypted"] = Release(self.ndb, self.format, True).single(
+                "encrypted", ["--key-file", "master.key"]
+            )
         return answers | {"cluster": self.cluster()}
 
     def exported(self) -> dict[str, list[Entry]]:
         with Server(self.ndb, "server", 2, ["--outbound-allow", "127.0.0.1"] if self.format > 1 else []) as server:
-            saved = run(server, entries(self.format, "create", "nodedb") + entries(self.format, "change", "nodedb"))
+            saved = run(server, self.entries("create", "nodedb") + self.entries("change", "nodedb"))
             url = ["--url", f"ndb://{server.native}"]
             if self.format > 1:
                 roles = [pg_tool("pg_dumpall"), "-d", server.url(), "-l", "nodedb", "--roles-only"]
@@ -116,7 +124,7 @@ class Release:
 
     def export_tables(self, url: list[str]) -> None:
         """Format 1 has no dump, so its user brings the statements that made the tables."""
-        made = [entry["sql"] for entry in entries(self.format, "create", "nodedb") if entry["sql"].startswith("CREATE")]
+        made = [entry["sql"] for entry in self.entries("create", "nodedb") if entry["sql"].startswith("CREATE")]
         Path("kept/schema.sql").write_text("".join(f"{statement};\n" for statement in made))
         for line in self.command("sql", *url, "--format", "ndjson", "-c", "SHOW COLLECTIONS").splitlines():
             table = json.loads(line)["name"]
@@ -141,7 +149,7 @@ def main() -> None:
             lines = [json.dumps(entry, ensure_ascii=False) + "\n" for entry in answered]
             Path(f"kept/{name}.answers").write_text("".join(lines))
         subprocess.run("find kept -type f -size +64k -exec fallocate --dig-holes {} ;".split(), check=True)
-        packing = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-I", "zstd -19 --long=27"]
+        packing = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-I", "zstd -15 --long=27"]
         subprocess.run(["tar", *packing, "-cf", arguments.into, "-C", "kept", "."], check=True)
 
 

@@ -18,10 +18,12 @@ SUBJECTS: dict[str, dict[str, Any]] = tomllib.loads(Path(__file__).with_name("su
 WAIT_S = 120
 
 
-def entries(format_: int, phase: str, database: str) -> list[Entry]:
+def entries(format_: int, phase: str, database: str, is_encrypted: bool = False) -> list[Entry]:
     """The entries of one phase that a format has, for one database."""
     found = []
     for subject in SUBJECTS.values():
+        if is_encrypted and not subject.get("encrypted"):
+            continue
         if subject["since"] <= format_ and (database == "nodedb" or not subject.get("once")):
             for entry in subject.get(phase, []):
                 found.append({"database": database} | ({"sql": entry} if isinstance(entry, str) else entry))

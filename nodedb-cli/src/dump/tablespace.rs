@@ -10,7 +10,8 @@ use super::{Dump, Gap, Object, Script, access, ask, literal, quoted};
 /// The name, the owner, the privileges, the location and the option `keep`.
 const TABLESPACES: &str = "SELECT spcname, pg_get_userbyid(spcowner), array_to_string(spcacl, E'\\n'), \
      pg_tablespace_location(oid), \
-     substr(spcoptions[1], 6), current_setting('is_superuser') FROM pg_catalog.pg_tablespace WHERE spcname !~ '^pg_'";
+     CASE WHEN spcoptions[1] ~ '^keep=' THEN substr(spcoptions[1], 6) END, \
+     current_setting('is_superuser') FROM pg_catalog.pg_tablespace WHERE spcname !~ '^pg_'";
 
 /// Builds the statements that create the database's tablespace. Only a superuser could run them, so a dump by any other role
 /// omits them.

@@ -138,6 +138,8 @@ async fn schema_apply_needs_consent_for_a_setting_that_deletes() {
         ("WITH (keep = '90 days')", "insert, delete", Some("lake")),
         ("", "insert, delete", Some("lake")),
         ("", "delete", Some("changes")),
+        ("WITH (keep = 'forever')", "delete", None),
+        ("", "delete", Some("lake")),
     ] {
         let text = format!(
             "CREATE TABLESPACE lake LOCATION 'file://{}' {keep}; CREATE PUBLICATION changes WITH (publish = '{publish}');",
@@ -147,10 +149,8 @@ async fn schema_apply_needs_consent_for_a_setting_that_deletes() {
         let (is_applied, said) = ndb(&["schema", "apply", "--url", &url], &file);
         assert_eq!(is_applied, consent.is_none(), "{text}: {said}");
         if let Some(name) = consent {
-            let (is_applied, said) = ndb(
-                &["schema", "apply", "--allow-loss", name, "--url", &url],
-                &file,
-            );
+            let allow = format!("--allow-loss={name}");
+            let (is_applied, said) = ndb(&["schema", "apply", &allow, "--url", &url], &file);
             assert!(is_applied, "{text}: {said}");
         }
     }

@@ -75,12 +75,12 @@ async fn files_of_another_version_are_refused_by_name() {
                 let path = folder.path().join("manifest");
                 let text = std::fs::read_to_string(&path).expect("the manifest");
                 let (lines, _) = text.split_once("crc32c").expect("a checksum");
-                let other = lines.replace("format = 12", "format = 5");
+                let other = lines.replace("format = 13", "format = 5");
                 assert_ne!(lines, other);
                 std::fs::write(path, other).expect("the manifest");
                 refused(
                     folder.path(),
-                    "manifest has format version 5; this program reads versions 9 to 12",
+                    "manifest has format version 5; this program reads versions 9 to 13",
                 );
             }
             "log" => {

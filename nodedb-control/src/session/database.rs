@@ -59,6 +59,14 @@ fn check_open(worker: &Worker) -> Result<()> {
     }
 }
 
+/// Records in a new session's activity what its login depends on.
+fn note_login(activity: &mut Activity, principal: &Principal) {
+    activity.needs_login = principal.needs_login();
+    activity.credential = principal.credential.clone();
+    activity.has_grace = principal.is_restricted().into();
+    activity.restricted = principal.is_restricted().then(|| principal.id());
+}
+
 impl Session {
     /// Creates a session for an authenticated user. `parameters` are the settings that the client asked for. `secret` is
     /// the key that a cancel request must present; it is empty if the client cannot send such requests.
@@ -194,12 +202,9 @@ impl Session {
         let registered = node.sessions.enter(claimant, secret, |id| {
             let (clock, database) = (node.clock.clone(), worker.catalog.load().database());
             let mut activity = Activity::new(id, (role, &database), origin, clock, recipients);
-            activity.needs_login = principal.needs_login();
-            activity.credential = principal.credential.clone();
-            activity.has_grace = principal.is_restricted().into();
+            note_login(&mut activity, principal);
             activity.allowance = allowance;
             activity.author = Author::of_login(&payer, claimant, principal.is_restricted());
-            activity.restricted = principal.is_restricted().then(|| principal.id());
             activity
         })?;
         if origin.client.is_some() {

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::{AbortHandle, abortable};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::now_us;
-use nodedb_types::{Failure, SessionId};
+use nodedb_types::{Failure, SessionId, SqlState};
 
 /// The shortest pause of the task while the session has no transaction.
 const IDLE_PAUSE_NS_MIN: u64 = 20_000_000;
@@ -54,7 +54,7 @@ fn start(worker: Rc<Worker>, id: SessionId, limit_ns: u64) -> Watch {
             if pause_ns == 0 {
                 let message = "terminating connection due to transaction timeout";
                 node.sessions
-                    .terminate(id, Failure::raised("25P04", message));
+                    .terminate(id, Failure::new(SqlState::TransactionTimeout, message));
                 break;
             }
             runtime.sleep_until(runtime.now_ns() + pause_ns).await;

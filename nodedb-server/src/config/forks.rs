@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use nodedb_transaction::node::principal::inherited::Facts;
+use nodedb_transaction::node::principal::inherited::Expiries;
 use nodedb_types::scram::Verifier;
 
 /// The settings of a node's forks.
@@ -19,7 +19,7 @@ pub struct ForkConfig {
     /// In the process of a fork from the past, the only other roles that may log in, with their passwords in the source.
     pub(crate) source_superusers: Option<Vec<nodedb_protocol::login::KnownLogin>>,
     /// In the process of a fork from the present, the logins that the source has accepted at its start.
-    pub(crate) source_logins: Option<Facts>,
+    pub(crate) source_logins: Option<Expiries>,
 }
 
 impl Default for ForkConfig {

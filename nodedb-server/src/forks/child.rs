@@ -17,7 +17,7 @@ use std::sync::mpsc::{self, SyncSender};
 
 use nodedb_protocol::login::KnownLogin;
 use nodedb_transaction::node::Node;
-use nodedb_transaction::node::principal::inherited::Facts;
+use nodedb_transaction::node::principal::inherited::Expiries;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::scram::Verifier;
 use nodedb_types::{Failure, Result, RoleId, SqlState};
@@ -62,7 +62,7 @@ pub struct Handover {
     /// role, because its catalog has the privileges and the credentials that were revoked since.
     superusers: Option<Vec<(u32, String, Option<String>)>>,
     /// For a fork from the present, the source's logins at the start of the process. It is set only for that start.
-    pub(super) logins: Option<Facts>,
+    pub(super) logins: Option<Expiries>,
 }
 
 impl Handover {
@@ -156,9 +156,9 @@ fn write_line(pipe: &mut impl Write, message: &impl Serialize) -> io::Result<()>
 pub(super) struct Child {
     process: process::Child,
     /// Leads to the thread that has the pipe, so that a process which does not read blocks nobody else.
-    input: SyncSender<Arc<Facts>>,
+    input: SyncSender<Arc<Expiries>>,
     /// The source's logins as the process has last got them. `None` for a fork from the past.
-    logins: Option<Arc<Facts>>,
+    logins: Option<Arc<Expiries>>,
     is_ready: Arc<AtomicBool>,
 }
 
@@ -230,7 +230,7 @@ impl Child {
         command.stdin(Stdio::piped());
         let mut process = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
         let mut input = process.stdin.take().expect("it is a pipe");
-        let (sender, changes) = mpsc::sync_channel::<Arc<Facts>>(1);
+        let (sender, changes) = mpsc::sync_channel::<Arc<Expiries>>(1);
         let child = Child {
             input: sender,
             logins: handover.logins.clone().map(Arc::new),
@@ -250,7 +250,7 @@ impl Child {
     }
 
     /// Tells the process the source's logins, unless it has them. Call it again later, because the process may be busy.
-    pub fn send_logins(&mut self, present: &Arc<Facts>) {
+    pub fn send_logins(&mut self, present: &Arc<Expiries>) {
         // Until it is ready, the pipe is for the key.
         if self.is_ready()
             && let Some(known) = &mut self.logins

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use nodedb_transaction::node::Node;
-use nodedb_transaction::node::principal::inherited::{self, Facts, Inherited};
+use nodedb_transaction::node::principal::inherited::{self, Expiries, Inherited};
 use nodedb_types::{DatabaseId, Result};
 
 use super::work::spawn;
@@ -20,14 +20,14 @@ const NAME: &str = "fork-logins";
 
 /// The facts of the source. They are computed again only after a catalog has changed.
 #[derive(Default)]
-pub(super) struct SourceFacts {
+pub(super) struct SourceLogins {
     node: Weak<Node>,
     versions: Vec<(DatabaseId, u64)>,
-    facts: Arc<Facts>,
+    facts: Arc<Expiries>,
 }
 
-impl SourceFacts {
-    pub fn of(&mut self, node: &Arc<Node>) -> Arc<Facts> {
+impl SourceLogins {
+    pub fn of(&mut self, node: &Arc<Node>) -> Arc<Expiries> {
         let catalogs = node.catalogs.all();
         let versions = Vec::from_iter(catalogs.iter().map(|own| (own.database, own.version())));
         if versions != self.versions || !self.node.ptr_eq(&Arc::downgrade(node)) {
@@ -39,7 +39,7 @@ impl SourceFacts {
 }
 
 /// Makes the node of a fork follow the logins of its source. Call it before any client is admitted.
-pub(crate) fn follow_source(node: &Arc<Node>, dir: &Path, present: &Facts) -> Result<()> {
+pub(crate) fn follow_source(node: &Arc<Node>, dir: &Path, present: &Expiries) -> Result<()> {
     let path = dir.join(NAME);
     let names = match std::fs::read_to_string(&path) {
         Ok(names) => names,

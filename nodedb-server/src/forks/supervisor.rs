@@ -14,7 +14,7 @@ use nodedb_transaction::shutdown;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::child::{Child, Handover};
-use super::logins::SourceFacts;
+use super::logins::SourceLogins;
 use super::work::{Reservation, spawn};
 use super::{Entry, NodeForks, State};
 use crate::data_dir::key::is_key_of;
@@ -199,7 +199,7 @@ impl NodeForks {
 
     fn run_rounds(self: &Arc<Self>) {
         let mut low_since: Option<Instant> = None;
-        let mut logins = SourceFacts::default();
+        let mut logins = SourceLogins::default();
         while !matches!(self.lock().supervisor, Supervisor::Stopped) {
             self.start_queued();
             self.send_logins(&mut logins);
@@ -233,7 +233,7 @@ impl NodeForks {
     }
 
     /// Tells the processes which logins the source still accepts (F5).
-    fn send_logins(&self, logins: &mut SourceFacts) {
+    fn send_logins(&self, logins: &mut SourceLogins) {
         let node = (self.lock().source.as_ref()).and_then(|source| source.node.upgrade());
         // A cluster node has no catalog until it hears of a commit.
         let Some(node) = node.filter(|node| node.catalogs.shared().version() > 0) else {

@@ -9,6 +9,8 @@ use crate::access::Access;
 use crate::secret::Secret;
 use crate::{Collection, CollectionId, DataType, Failure, RelationName, Result, SqlState};
 
+/// The `keep` of files that stay forever, in seconds.
+pub const KEEP_FOREVER: u64 = i64::MAX as u64;
 /// The name of the tablespace that stands for the data directory.
 pub const DEFAULT_TABLESPACE: &str = "pg_default";
 
@@ -19,7 +21,7 @@ pub struct Tablespace {
     pub name: RelationName,
     /// An `s3://` or `file://` URL without a slash at its end.
     pub location: String,
-    /// How long the files of cold rows stay after no table names them, in seconds. `None` means forever.
+    /// How long the files of cold rows stay after no table names them, in seconds. `None` means the default.
     pub keep_seconds: Option<u64>,
     pub access: Access,
     pub sharing: Sharing,

@@ -65,8 +65,6 @@ pub struct TableProperties {
     pub clustered_on: Option<String>,
     pub storage: StorageParameters,
     pub synced: Option<Synced>,
-    /// The commit timestamp at which the table has left its peers, if it has not been shared since.
-    pub unshared_at: Option<u64>,
     pub subscribed: Option<Subscribed>,
     pub partitioning: Option<Partitioning>,
     pub partition: Option<Partition>,

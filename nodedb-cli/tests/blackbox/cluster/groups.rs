@@ -149,6 +149,8 @@ async fn logins_end_in_every_group() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
+    // Until the node has its catalog, it relays clients through group 0.
+    until_in(&far, "far", "SELECT 1", "1").await;
     let session = admits_ada().await;
     nodes.remove(0).kill();
     until_closed(&session).await;

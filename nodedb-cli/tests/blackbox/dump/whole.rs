@@ -9,7 +9,10 @@ use crate::import::text;
 use crate::server::{Folder, Server, serving};
 
 async fn start(folder: &Folder, statements: &[&str]) -> (Server, Client) {
-    let mut command = serving(&folder.path().join("data"), &["--cores", "1"]);
+    let mut command = serving(
+        &folder.path().join("data"),
+        &["--cores", "1", "--outbound-allow", "127.0.0.1"],
+    );
     let server = Server::launch(&mut command).expect("it serves");
     let client = server.connect().await;
     for sql in statements {

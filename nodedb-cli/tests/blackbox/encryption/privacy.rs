@@ -154,7 +154,10 @@ async fn an_encrypted_server_writes_plain_files_only_for_iceberg_and_with_consen
     assert_eq!(value(&client, sets).await, "cold copy");
     assert!(plain() > 0);
     let dump = succeeds(&folder, &format!("dump {}", url(&server, "nodedb")));
-    assert!(dump.contains("SET (plain_iceberg = on)"), "{dump}");
+    assert!(
+        dump.contains("SET (plain_iceberg = on)") && !dump.contains("keep"),
+        "{dump}"
+    );
 
     server.kill();
     for command in [

@@ -97,7 +97,8 @@ async fn embedded_rows_count_as_returned() {
             5,
         ),
         ("shelves?select=...books(id,title)", "*/*", 5),
-        ("shelves?select=a:books(id),a:tags", "*/*", 5),
+        // A second column of the same name hides nothing.
+        ("shelves?select=a:books(id),a:id", "*/*", 5),
         ("books?select=shelves(tags,books(id))", "*/*", 20),
         ("shelves?select=...books(...shelves(books(id)))", "*/*", 21),
     ] {

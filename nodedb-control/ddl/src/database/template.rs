@@ -62,13 +62,7 @@ pub(super) async fn copy(
                 .is_relation()
                 .then(|| object.header().name.clone()),
         );
-        let mut object = object.clone();
-        if let Object::AuthProvider(provider) = &mut object {
-            // The template's end users must not log in to the copy unasked.
-            ddl.require_cluster_version(PRIVACY_VERSION, "copying an auth provider")?;
-            Arc::make_mut(provider).is_enabled = false;
-        }
-        object::insert(ddl, object).await?;
+        object::insert(ddl, copy_of(ddl, object)?).await?;
     }
     let tables: Vec<_> = template
         .all_collections()
@@ -133,6 +127,16 @@ pub(super) async fn copy(
     Box::pin(events.copy(id_of, owner, stop)).await?;
     put_names(ddl, &names).await?;
     copy_default_privileges(ddl, template, stop).await
+}
+
+/// An auth provider is copied disabled, so that the template's end users do not log in to the copy unasked.
+fn copy_of(ddl: &DdlContext, object: &Object) -> Result<Object> {
+    let mut copy = object.clone();
+    if let Object::AuthProvider(provider) = &mut copy {
+        ddl.require_cluster_version(PRIVACY_VERSION, "copying an auth provider")?;
+        Arc::make_mut(provider).is_enabled = false;
+    }
+    Ok(copy)
 }
 
 /// Fails with 0A000 if the database has something that a copy cannot have.

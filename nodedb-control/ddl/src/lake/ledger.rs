@@ -95,7 +95,7 @@ pub async fn set_keep(ddl: &DdlContext, tablespace: &Tablespace) -> Result<()> {
 /// Returns a warning if the archive can restore moments whose cold rows the tablespace has deleted.
 pub fn warn_of_keep(ddl: &DdlContext, tablespace: &Tablespace) -> Option<Failure> {
     let archive = (ddl.worker().node.ledger.setup.get()?.archive_keep)()?;
-    (tablespace.keep_seconds? < archive).then(|| {
+    (tablespace.keep_seconds? < archive.min(nodedb_types::file_set::KEEP_FOREVER)).then(|| {
         let name = &tablespace.name;
         let message = format!("keep of tablespace \"{name}\" is below --archive-keep");
         Failure::new(SqlState::Warning, message)

@@ -179,11 +179,11 @@ pub(super) async fn alter(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let resets_sync = (given.sync.iter()).any(|(name, value)| name == "sync" && value.is_none());
-    let mut changed = applied(ddl, collection, given)?;
+    let changed = applied(ddl, collection, given)?;
     Box::pin(super::peers::check_return(
         ddl,
         collection,
-        &mut changed,
+        &changed,
         resets_sync,
     ))
     .await?;

@@ -10,15 +10,20 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::peer::{CounterType, PEERS_VERSION};
+use nodedb_transaction::catalog::system::COUNTERS;
 use nodedb_transaction::persist::changed::newest_commits;
+use nodedb_transaction::persist::store;
 use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::schema::Identity;
-use nodedb_types::{Collection, Column, DataType, Failure, Index, Result, SqlState, text};
+use nodedb_types::{Collection, Column, DataType, Failure, Index, Result, SqlState, Value, text};
 
 use crate::change::DdlContext;
 use crate::replication_history::changed_tables;
 use crate::stop::Stop;
+
+/// The prefix of the rows of `sys.counters` that have the commit timestamp at which a table has left its peers.
+const LEFT_PREFIX: &str = "left_peers.";
 
 /// Returns the 0A000 for something that a table with peers cannot have or do.
 pub(super) fn refused(table: &Collection, what: &str) -> Failure {
@@ -194,23 +199,32 @@ async fn check_new_counters(ddl: &DdlContext, old: &Collection, table: &Collecti
 pub(super) async fn check_return(
     ddl: &DdlContext,
     old: &Collection,
-    new: &mut Collection,
+    new: &Collection,
     resets_sync: bool,
 ) -> Result<()> {
-    let (worker, id) = (ddl.worker(), old.first_id());
-    let is_shared = (ddl.catalog().all_peers()).any(|own| own.tables.contains(&id));
-    if is_shared && !new.properties.has_peers() {
-        new.properties.unshared_at = Some(worker.node.clock.next().0);
+    let (worker, id, is_back) = (ddl.worker(), old.first_id(), new.properties.has_peers());
+    let key = Value::Text(format!("{LEFT_PREFIX}{}.{}", ddl.database().0, id.0));
+    if !is_back && (ddl.catalog().all_peers()).any(|own| own.tables.contains(&id)) {
+        let row = [key, Value::Int8(worker.node.clock.next().0 as i64)];
+        return ddl
+            .write(COUNTERS, vec![store::row_put(COUNTERS, &row)?])
+            .await
+            .map(drop);
+    }
+    if old.properties.has_peers() || !(is_back || resets_sync) {
         return Ok(());
     }
-    let is_back = new.properties.has_peers();
-    let left_at = (new.properties.unshared_at).take_if(|_| is_back || resets_sync);
-    let Some(left_at) = left_at.filter(|_| is_back) else {
+    let committed = store::get(worker, COUNTERS, &key).await?;
+    if ddl.delete(COUNTERS, key).await? == 0 || !is_back {
         return Ok(());
+    }
+    let is_written = match committed.as_deref() {
+        Some([_, Value::Int8(left_at)]) => {
+            newest_commits(worker, &[old.id], worker.node.clock.now()).await?[0].0 > *left_at as u64
+        }
+        // It has left in this transaction.
+        _ => true,
     };
-    let committed = worker.catalog.load().collection_by_id(old.id).cloned();
-    let is_written = committed.is_none_or(|own| own.properties.unshared_at != Some(left_at))
-        || newest_commits(worker, &[old.id], worker.node.clock.now()).await?[0].0 > left_at;
     let any = sql!("SELECT 1 FROM {} LIMIT 1", Sql::relation(&old.name));
     if is_written && ddl.first_row(&old.name, &any).await?.is_some() {
         let message = format!(

@@ -329,15 +329,10 @@ fn collations(snapshot: &Snapshot) -> Vec<Values> {
 fn tablespaces(snapshot: &Snapshot) -> Vec<Values> {
     let default = vec![oid(1663), text("pg_default"), oid(OWNER_OID), NULL, NULL];
     let cold = snapshot.catalog.tablespace().map(|own| {
-        let keep = own
-            .keep_seconds
-            .map(|seconds| format!("keep={seconds} seconds"));
-        // A dump takes the first option for `keep`.
-        let keep = keep.or(own
-            .sharing
-            .names()
-            .next()
-            .map(|_| "keep=forever".to_owned()));
+        let keep = own.keep_seconds.map(|seconds| match seconds {
+            nodedb_types::file_set::KEEP_FOREVER => "keep=forever".to_owned(),
+            _ => format!("keep={seconds} seconds"),
+        });
         vec![
             oid(nodedb_expr::oid::collection_oid(own.id)),
             text(&*own.name),

@@ -9,7 +9,7 @@
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{JoinKind, Rel};
-use nodedb_types::{DataType, Failure, Result};
+use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::graph::{Graph, extend, filter, join, kept, one_row, substituted, visible};
 use super::unnest::row_number;
@@ -221,4 +221,40 @@ fn lifted(graph: &mut Graph, e: Expr, sides: &mut [Side]) -> Result<Expr> {
     } else {
         e.map_children(&mut |child| lifted(graph, child, sides))
     }
+}
+
+/// Empties the inputs of an operator that call routines, if its condition is constantly false or NULL. As in PostgreSQL, their
+/// calls are not made.
+pub(super) fn drop_unneeded(rel: &mut Rel) {
+    fn is_never(e: &Expr) -> bool {
+        match e {
+            Expr::And(terms) => terms.iter().any(is_never),
+            _ => matches!(e.constant(), Some(Value::Null | Value::Bool(false))),
+        }
+    }
+    let unneeded = match rel {
+        Rel::Filter { input, predicate } if is_never(predicate) => [Some(input), None],
+        Rel::Join {
+            kind,
+            left,
+            right,
+            on,
+        } if is_never(on) => [
+            matches!(kind, JoinKind::Inner | JoinKind::Right).then_some(left),
+            matches!(kind, JoinKind::Inner | JoinKind::Left).then_some(right),
+        ],
+        _ => [None, None],
+    };
+    for input in unneeded.into_iter().flatten() {
+        if input.calls_routine() {
+            let (columns, rows) = (visible(input), Vec::new());
+            **input = Rel::Values { columns, rows };
+        }
+    }
+}
+
+/// Applies [`drop_unneeded`] to a whole tree.
+pub(super) fn drop_all_unneeded(rel: &mut Rel) {
+    drop_unneeded(rel);
+    rel.inputs_mut().into_iter().for_each(drop_all_unneeded);
 }

@@ -1,7 +1,6 @@
 //! Rewrites for the lazy executor, which give an operator with effects only the rows that PostgreSQL would give it.
 //!
-//! * Conditions without effects move below those with effects, and into the sides of joins. Under one that is never true,
-//!   no routine is called.
+//! * Conditions without effects move below those with effects, and into the sides of joins.
 //! * A sort would read all rows. It moves below the effects if an index gives its order, and is dropped if its input has
 //!   that order already.
 //! * The side of a join that has the effects drives the join.
@@ -17,7 +16,6 @@ use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::lazy::Laziness;
 use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{JoinKind, Query, Rel, SortKey};
-use nodedb_types::Value;
 
 use super::graph::{Columns, filter, one_row, substituted, visible};
 
@@ -128,7 +126,8 @@ pub fn prepared(rel: Rel, is_partial: bool) -> Rel {
 }
 
 /// Puts the conditions of a filter or a join in their place, and turns a computed limit into a plain one.
-pub fn normalized(rel: Rel) -> Rel {
+pub fn normalized(mut rel: Rel) -> Rel {
+    super::calls::drop_unneeded(&mut rel);
     if let Some(limit) = rel.computed_limit() {
         return Rel::Limit {
             input: Box::new(sorted(limit.input.clone(), limit.order.to_vec())),
@@ -221,11 +220,6 @@ fn pushed(rel: Rel, mut steps: Steps) -> (Rel, Steps) {
     steps.retain(|step| !step.is_empty());
     if steps.is_empty() {
         return (rel, steps);
-    }
-    let is_never = |e: &Expr| matches!(e.constant(), Some(Value::Null | Value::Bool(false)));
-    if steps.iter().flatten().any(is_never) && rel.calls_routine() {
-        let (columns, rows) = (visible(&rel), Vec::new());
-        return (Rel::Values { columns, rows }, Vec::new());
     }
     match rel {
         Rel::Sort { input, keys } => (sorted(filtered(*input, steps), keys), Vec::new()),

@@ -67,6 +67,7 @@ pub fn plan(mut rel: Rel, foreign_keys_hold: bool) -> Result<Graph> {
             other => other,
         })
     });
+    calls::drop_all_unneeded(&mut rel);
     rel.mark_walks(false);
     let mut graph = Graph::new(rel);
     limits::lower(&mut graph);

@@ -17,7 +17,6 @@ use axum::response::{IntoResponse, Response};
 use nodedb_bridge::budget::share::{allowance, exceeded};
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::Origin;
-use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::random::random;
 use nodedb_types::role::Right;
 use nodedb_types::{DatabaseId, Failure, Result, SqlState, access_token};
@@ -356,6 +355,7 @@ pub(super) async fn log_out(
 
 #[cfg(test)]
 mod tests {
+    use nodedb_transaction::node::principal::Principal;
     use nodedb_types::RoleId;
     use nodedb_types::role::Role;
 

@@ -108,7 +108,7 @@ fn connector(options: &ConnectionString) -> Result<TlsConnector> {
 struct Verifier {
     mode: SslMode,
     trusted: Vec<CertificateDer<'static>>,
-    /// The same certificates, as authorities.
+    /// The trusted certificates, as authorities.
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }

@@ -13,7 +13,7 @@
 
 mod choice;
 pub(super) mod guard;
-pub(super) mod store;
+mod store;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -245,6 +245,36 @@ pub(super) fn written(
             .insert(id, enclosed(scan, at, value));
     }
     Ok(())
+}
+
+/// Converts a value that an `INSERT` writes to the column at position `at`. See [`store::inserted`].
+pub(super) fn inserted(
+    binder: &mut Binder<'_>,
+    table: &Collection,
+    at: usize,
+    e: Expr,
+) -> Result<Expr> {
+    let value = binder.assigned(table, at, e)?;
+    store::inserted(&binder.statement, &|e| binder.share(e), table, at, value)
+}
+
+/// Keeps the `SET` list of an update from storing masks. See [`store::updated`].
+pub(super) fn keep_stored(
+    binder: &Binder<'_>,
+    target: (&Scan, bool),
+    assignments: &mut [(usize, Expr)],
+) -> Result<()> {
+    if binder.statement.permissions.masked.0.is_empty() {
+        return Ok(());
+    }
+    let (share, who) = (|e| binder.share(e), binder.who());
+    store::updated(
+        &binder.statement,
+        &share,
+        (binder.context, &who),
+        target,
+        assignments,
+    )
 }
 
 /// Returns the input of the projection that [`read`] has added, and any other operator itself.

@@ -54,7 +54,7 @@ use super::name::{Scope, fold_case};
 use super::select::exact;
 use super::sequence::{self, is_default};
 use super::set::{expanded, no_columns};
-use super::{Binder, Template, define, policy, type_of};
+use super::{Binder, Template, define, mask, policy, type_of};
 use assignment::{single_assignments, with_generated};
 use check_query::Conditions;
 use conflict::Conflict;
@@ -584,9 +584,9 @@ impl Binder<'_> {
                 Some(Some(_)) if document::is_absent(&e) => {}
                 Some(Some(name)) => named.push((name.clone(), e)),
                 _ if document == Some(*target) => {
-                    whole = Some(self.inserted(collection, *target, e)?);
+                    whole = Some(mask::inserted(self, collection, *target, e)?);
                 }
-                _ => given[*target] = Some(self.inserted(collection, *target, e)?),
+                _ => given[*target] = Some(mask::inserted(self, collection, *target, e)?),
             }
         }
         document::row_of(self, collection, targets.denied, &mut given, whole, named)?;
@@ -597,11 +597,6 @@ impl Binder<'_> {
                 None => define::default_of(self, collection, target),
             })
             .collect()
-    }
-
-    fn inserted(&mut self, collection: &Collection, target: usize, e: Expr) -> Result<Expr> {
-        let value = self.assigned(collection, target, e)?;
-        super::mask::store::inserted(self, collection, target, value)
     }
 
     /// Converts a value for assignment to the column at position `target`.
@@ -827,7 +822,7 @@ impl Binder<'_> {
         }
         assignments.extend(parts);
         document::remove_fields(self, paths, &mut assignments)?;
-        super::mask::guard::check_assignments(self, scan, &assignments)?;
+        mask::guard::check_assignments(self, scan, &assignments)?;
         Ok(assignments)
     }
 }

@@ -17,8 +17,7 @@ pub(super) const COLUMNS: [(&str, DataType, bool); 2] = [
 pub const KEEP_PREFIX: &str = "keep.";
 /// The prefix of the rows of `sys.counters` that list the backups which may name file sets.
 pub const BACKUP_PREFIX: &str = "backup.";
-/// The `keep` of files that stay forever, in seconds.
-pub const KEEP_FOREVER: u64 = i64::MAX as u64;
+pub use nodedb_types::file_set::KEEP_FOREVER;
 /// The member of a stored entry that says that it has the default `keep` if it has none. Without it, none means forever.
 const HAS_DEFAULT: &str = "has_default";
 

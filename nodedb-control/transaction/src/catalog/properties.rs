@@ -48,9 +48,6 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
     if let Some(synced) = (own.synced.as_ref()).filter(|own| !own.former_names.is_empty()) {
         json["former_names"] = json!(synced.former_names);
     }
-    if let Some(at) = own.unshared_at {
-        json["unshared_at"] = json!(at.to_string());
-    }
     if let Some(id) = own.of_type {
         json["of_type"] = json!(id.0);
     }
@@ -87,7 +84,6 @@ pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
         synced: optional(&own["synced"], |synced| {
             super::sync::read_synced(synced, &own["former_names"])
         })?,
-        unshared_at: own["unshared_at"].as_str().and_then(|at| at.parse().ok()),
         subscribed: optional(&own["subscribed"], super::sync::read_subscribed)?,
         clustered_on: own["clustered_on"].as_str().map(str::to_owned),
         partitioning: optional(&own["partitioning"], |own| {

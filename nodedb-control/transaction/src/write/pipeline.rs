@@ -528,18 +528,8 @@ impl Pipeline {
                 Box::pin(entry).await?;
             }
             if let Some(triggers) = &written.triggers {
-                for check in std::mem::take(&mut exclusions) {
-                    Box::pin(exclusion::check_or_defer(context, command, check)).await?;
-                }
-                for check in std::mem::take(&mut checks) {
-                    Box::pin(foreign_key::check_or_defer(
-                        context,
-                        command,
-                        check,
-                        self.has_nested,
-                    ))
+                self.check(context, command, &mut exclusions, &mut checks)
                     .await?;
-                }
                 let fired = (&written, &**triggers);
                 Box::pin(trigger::after(
                     context,
@@ -553,10 +543,22 @@ impl Pipeline {
         }
         let context = &*context.after_routines();
         let command = context.command.as_ref().unwrap_or(command);
-        for check in exclusions {
+        self.check(context, command, &mut exclusions, &mut checks)
+            .await
+    }
+
+    /// Runs or defers the checks that are collected so far.
+    async fn check(
+        &self,
+        context: &StatementContext,
+        command: &Command,
+        exclusions: &mut Vec<exclusion::Check>,
+        references: &mut Vec<foreign_key::Check>,
+    ) -> Result<()> {
+        for check in exclusions.drain(..) {
             Box::pin(exclusion::check_or_defer(context, command, check)).await?;
         }
-        for check in checks {
+        for check in references.drain(..) {
             Box::pin(foreign_key::check_or_defer(
                 context,
                 command,

@@ -70,7 +70,7 @@ pub async fn write(
 /// All samples have one size, so a limit that stops them is the table's, such as its number of rows. An operator can make
 /// room, and the sender must keep the samples until then.
 fn as_lack_of_room(failure: Failure) -> Failure {
-    if failure.code() != SqlState::ProgramLimitExceeded {
+    if failure.sqlstate() != SqlState::ProgramLimitExceeded.code() {
         return failure;
     }
     Failure::new(

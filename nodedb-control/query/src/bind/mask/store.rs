@@ -13,27 +13,31 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::has_equality;
 use nodedb_expr::function::mask::REFUSE_MASK;
 use nodedb_expr::rel::Scan;
-use nodedb_types::access::{ObjectKind, Part, Privilege};
+use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::{Collection, DataType, Result, Value};
 
 use super::guard::{combinations, is_mask_of};
 use super::{Hidden, column_name};
-use crate::bind::Binder;
 use crate::bind::record::call;
 use crate::bind::shared::with_shared;
+use crate::bind::state::Statement;
+use crate::context::BindContext;
+
+/// Prepares a value that is used several times. Its second result goes to [`with_shared`].
+type Share<'a> = &'a dyn Fn(Expr) -> (Expr, Option<Expr>);
 
 /// The functions that put literal text into every result.
 const JOINING: [&str; 5] = ["||", "concat", "lpad", "overlay", "rpad"];
 
 /// Returns the hidden column at position `at` of the table that the statement writes, and its mask.
 fn target<'b>(
-    binder: &'b Binder<'_>,
+    statement: &'b Statement,
     table: &Collection,
     at: usize,
 ) -> Option<(&'b Hidden, &'b Expr)> {
-    let mut all = binder.statement.permissions.masked.0.iter().rev();
+    let mut all = statement.permissions.masked.0.iter().rev();
     all.find_map(|own| {
-        let mask = binder.statement.columns.merged_values.get(&own.shown)?;
+        let mask = statement.columns.merged_values.get(&own.shown)?;
         let is_it = own.table.id == table.id && own.at == at;
         (is_it && !table.columns[at].is_generated).then_some((own, mask))
     })
@@ -96,14 +100,14 @@ fn computes_from(e: &Expr, name: &str) -> bool {
 /// Fails with 42501 if the statement may compute the new value of `column` from a mask. `own` is the scan of the row that
 /// is updated.
 fn check_source(
-    binder: &Binder<'_>,
+    statement: &Statement,
     column: &Hidden,
     value: &Expr,
     own: Option<&Scan>,
 ) -> Result<()> {
-    let (permissions, read) = (&binder.statement.permissions, value.columns());
+    let (permissions, read) = (&statement.permissions, value.columns());
     // `SET (a, b) = (SELECT …)` assigns the fields of a row that is computed apart.
-    let rows = binder.statement.substitutes.row_values.iter();
+    let rows = statement.substitutes.row_values.iter();
     let rows = rows.filter(|(id, _)| read.iter().any(|(own, _)| own == id));
     let rows = Vec::from_iter(rows.map(|(_, row)| row));
     let reads_others = value.has_subquery()
@@ -150,20 +154,21 @@ fn is_masked(column: &Hidden, mask: &Expr, value: &Expr) -> Expr {
 const STORING: &str = "Storing a value that has the form of its mask";
 
 /// Returns what an `INSERT` writes to the column at position `at` for `value`.
-pub(in crate::bind) fn inserted(
-    binder: &Binder<'_>,
+pub(super) fn inserted(
+    statement: &Statement,
+    share: Share<'_>,
     table: &Collection,
     at: usize,
     value: Expr,
 ) -> Result<Expr> {
-    let Some((column, mask)) = target(binder, table, at) else {
+    let Some((column, mask)) = target(statement, table, at) else {
         return Ok(value);
     };
-    check_source(binder, column, &value, None)?;
+    check_source(statement, column, &value, None)?;
     if !has_literal(column, mask) {
         return Ok(value);
     }
-    let (value, shared) = binder.share(value);
+    let (value, shared) = share(value);
     let is_refused = is_masked(column, mask, &value);
     let value = refusing(value, is_refused, column, STORING);
     Ok(with_shared(shared, value))
@@ -191,42 +196,44 @@ fn shows_part(column: &Hidden, mask: &Expr) -> bool {
 }
 
 /// Rewrites the `SET` list of an update of `scan`. `is_view` says that the statement names a view of the table.
-pub(in crate::bind) fn updated(
-    binder: &Binder<'_>,
+pub(super) fn updated(
+    statement: &Statement,
+    share: Share<'_>,
+    (context, who): (&BindContext<'_>, &Authority),
     (scan, is_view): (&Scan, bool),
     assignments: &mut [(usize, Expr)],
 ) -> Result<()> {
     let table = &scan.collection;
-    if (assignments.iter()).all(|(at, _)| target(binder, table, *at).is_none()) {
+    if (assignments.iter()).all(|(at, _)| target(statement, table, *at).is_none()) {
         return Ok(());
     }
     let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
     let leaves = leaves.map(|leaf| &leaf.scan.collection);
-    let is_hidden = |at| binder.statement.permissions.masked.hides(scan, at);
-    let rules = combinations(table, leaves, &is_hidden, binder.context)?;
-    let (who, given) = (binder.who(), assignments.to_vec());
+    let is_hidden = |at| statement.permissions.masked.hides(scan, at);
+    let rules = combinations(table, leaves, &is_hidden, context)?;
+    let given = assignments.to_vec();
     let stored =
         |at: usize| Expr::column(scan.columns[at], table.columns[at].data_type.unrounded());
     // An error must not tell about a value that the role may not read.
     let may_read = |at: usize| {
-        let own = table.access.allows_part(Part::Column(at), &who);
-        let all = own.and(table.access.allows(ObjectKind::Table, &who));
+        let own = table.access.allows_part(Part::Column(at), who);
+        let all = own.and(table.access.allows(ObjectKind::Table, who));
         is_view || all.has(Privilege::Select)
     };
     let changes = |(at, value): &(usize, Expr)| {
         if !may_read(*at) || value.is_volatile() || value.has_subquery() || value.calls_routine() {
             return Expr::bool(true);
         }
-        let seen = target(binder, table, *at).map(|(_, mask)| mask.clone());
+        let seen = target(statement, table, *at).map(|(_, mask)| mask.clone());
         same(value.clone(), seen.unwrap_or_else(|| stored(*at))).negate()
     };
     for (at, slot) in assignments {
         let at = *at;
-        let Some((column, mask)) = target(binder, table, at) else {
+        let Some((column, mask)) = target(statement, table, at) else {
             continue;
         };
-        check_source(binder, column, slot, Some(scan))?;
-        let (value, shared) = binder.share(slot.clone());
+        check_source(statement, column, slot, Some(scan))?;
+        let (value, shared) = share(slot.clone());
         let is_mask = same(value.clone(), mask.clone());
         let is_combined = |(other, _): &&(usize, Expr)| {
             let has_both = |rule: &Vec<usize>| rule.contains(&at) && rule.contains(other);

@@ -233,11 +233,7 @@ impl Binder<'_> {
         let assignments = match assignments {
             Some(list) => {
                 let mut all = self.target_assignments(list, target)?;
-                crate::bind::mask::store::updated(
-                    self,
-                    (&target.scan, target.is_view()),
-                    &mut all,
-                )?;
+                crate::bind::mask::keep_stored(self, (&target.scan, target.is_view()), &mut all)?;
                 Some(all)
             }
             None => None,

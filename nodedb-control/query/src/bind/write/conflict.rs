@@ -255,16 +255,7 @@ impl Binder<'_> {
             row_values,
             columns,
         };
-        crate::bind::mask::guard::check_excluded(
-            self,
-            scan,
-            &proposed,
-            &update,
-            written.has_view_defaults(),
-        )?;
-        let target = (scan, written.is_view());
-        crate::bind::mask::store::updated(self, target, &mut update.assignments)?;
-        self.statement.substitutes.row_values.clear();
+        self.guard_masks(written, &proposed, &mut update)?;
         let values = update.assignments.iter_mut().map(|(_, e)| e);
         let values = values.chain(update.row_values.iter_mut().map(|(_, e)| e));
         for e in values
@@ -287,6 +278,20 @@ impl Binder<'_> {
             allowed,
             policies,
         })
+    }
+
+    /// Keeps the update from revealing or overwriting the hidden columns. `proposed` has the ids of `excluded`.
+    fn guard_masks(
+        &mut self,
+        written: &Target,
+        proposed: &[ColumnId],
+        update: &mut ConflictUpdate,
+    ) -> Result<()> {
+        let (scan, has_defaults) = (&written.scan, written.has_view_defaults());
+        crate::bind::mask::guard::check_excluded(self, scan, proposed, update, has_defaults)?;
+        crate::bind::mask::keep_stored(self, (scan, written.is_view()), &mut update.assignments)?;
+        self.statement.substitutes.row_values.clear();
+        Ok(())
     }
 
     /// What row policies ask of the existing row and of its new version, as far as `queried` does not take it.

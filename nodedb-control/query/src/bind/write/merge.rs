@@ -132,7 +132,7 @@ impl Binder<'_> {
                     return Err(Failure::unsupported("UPDATE SET * in MERGE"));
                 };
                 let mut assignments = self.assignments(written, scan)?;
-                crate::bind::mask::store::updated(self, (scan, false), &mut assignments)?;
+                crate::bind::mask::keep_stored(self, (scan, false), &mut assignments)?;
                 let columns: Vec<usize> = assignments.iter().map(|(at, _)| *at).collect();
                 self.may_write(collection, Privilege::Update, &columns)?;
                 Action::Update(assignments)

@@ -59,7 +59,11 @@ fn encode<'a>(own: &'a Tablespace, definition: &mut Map<String, Json>) -> &'a st
             .map(|name| (name.to_owned(), json!(true))),
     );
     definition.insert("location".to_owned(), json!(own.location));
-    definition.insert("keep_seconds".to_owned(), json!(own.keep_seconds));
+    // An earlier release takes the text for forever, and has stored null for that.
+    let keep = own
+        .keep_seconds
+        .map_or(json!("default"), |seconds| json!(seconds));
+    definition.insert("keep_seconds".to_owned(), keep);
     ""
 }
 
@@ -72,7 +76,10 @@ fn decode(stored: Stored<'_>) -> Option<Object> {
         id: stored.id,
         name: stored.name,
         location: stored.definition.get("location")?.as_str()?.to_owned(),
-        keep_seconds: stored.definition.get("keep_seconds")?.as_u64(),
+        keep_seconds: match stored.definition.get("keep_seconds")? {
+            Json::Null => Some(nodedb_types::file_set::KEEP_FOREVER),
+            other => other.as_u64(),
+        },
         access: stored.access,
     })))
 }

@@ -16,7 +16,7 @@ use crate::catalog::object::{AuthProvider, Object};
 use crate::node::Node;
 
 /// The names of facts, each with the time at which it ends, in microseconds since 1970.
-pub type Facts = BTreeMap<String, i64>;
+pub type Expiries = BTreeMap<String, i64>;
 
 enum Fact<'a> {
     Role(RoleId),
@@ -58,8 +58,8 @@ impl Fact<'_> {
 }
 
 /// Returns the facts of all logins that a node's catalog has.
-pub fn facts_of(node: &Node) -> Facts {
-    let mut all = Facts::new();
+pub fn facts_of(node: &Node) -> Expiries {
+    let mut all = Expiries::new();
     for role in node.catalogs.shared().all_roles() {
         let until_us = role.valid_until.unwrap_or(i64::MAX);
         let login = role.has(Right::Login).then_some(Fact::Login(role.id));
@@ -79,14 +79,15 @@ pub fn facts_of(node: &Node) -> Facts {
 #[derive(Default)]
 pub struct Inherited {
     has_limits: AtomicBool,
-    limits: RwLock<Facts>,
+    limits: RwLock<Expiries>,
 }
 
 impl Inherited {
     /// Takes over the `present` facts of the source, and ends the sessions that they no longer allow.
-    pub fn update(node: &Node, inherited: &BTreeSet<String>, present: &Facts) {
+    pub fn update(node: &Node, inherited: &BTreeSet<String>, present: &Expiries) {
         let until = |name: &String| (name.clone(), present.get(name).map_or(i64::MIN, |us| *us));
-        let limits = Facts::from_iter(inherited.iter().map(until).filter(|own| own.1 < i64::MAX));
+        let limits =
+            Expiries::from_iter(inherited.iter().map(until).filter(|own| own.1 < i64::MAX));
         let (own, has_limits) = (&node.sessions.inherited, !limits.is_empty());
         *own.limits.write().unwrap_or_else(PoisonError::into_inner) = limits;
         own.has_limits.store(has_limits, Ordering::SeqCst);
