@@ -112,14 +112,13 @@ class Release:
     def exported(self) -> dict[str, list[Entry]]:
         with Server(self.ndb, "server", 2, ["--outbound-allow", "127.0.0.1"] if self.format > 1 else []) as server:
             saved = run(server, self.entries("create", "nodedb") + self.entries("change", "nodedb"))
-            url = ["--url", f"ndb://{server.native}"]
             if self.format > 1:
                 roles = [pg_tool("pg_dumpall"), "-d", server.url(), "-l", "nodedb", "--roles-only"]
                 dumped = subprocess.run(roles, check=True, stdout=subprocess.PIPE, text=True).stdout
                 Path("kept/roles.sql").write_text(dumped.replace("CREATE ROLE nodedb;\n", ""))
-                self.command("dump", "kept/dump.sql", *url)
+                self.command("dump", "kept/dump.sql", "--url", server.url())
             else:
-                self.export_tables(url)
+                self.export_tables(["--url", f"ndb://{server.native}"])
             return {"export": [entry for entry in self.answers(server, saved) if "needs" not in entry]}
 
     def export_tables(self, url: list[str]) -> None:

@@ -94,7 +94,10 @@ async fn the_production_checklist_is_checked() {
         &format!(
             "{port} --superuser-password-file password --tls-cert cert.pem --tls-key password"
         ),
-        &["error password the superuser has no password", "error certificate"],
+        &[
+            "error password the superuser has no password",
+            "error certificate",
+        ],
     );
     let (client, sql) = (
         server.connect().await,

@@ -219,6 +219,8 @@ async fn the_exports_of_the_first_formats_load() {
                 let file = format!("{table}.ndjson");
                 stored.ndb(&["import", &file, "--into", table, "--url", &url]);
             }
+            let json_null = "UPDATE basics SET j = 'null' WHERE id = 4";
+            stored.ndb(&["sql", "--url", &url, "-c", json_null]);
         } else {
             stored.ndb(&["sql", "--url", &url, "-f", "roles.sql"]);
             stored.ndb(&["load", "dump.sql", "--url", &url]);
