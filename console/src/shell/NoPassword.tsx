@@ -1,4 +1,4 @@
-// The warning that the server lets every local user in as the superuser.
+// The warning that the server lets root and its own user in as the superuser, without a password.
 
 import { useQuery } from "@tanstack/react-query";
 import { TriangleAlert } from "lucide-react";
@@ -20,9 +20,7 @@ export function NoPassword() {
       label="No password"
       dialog={(onClose) => (
         <Dialog title="This server has no password" size="small" onClose={onClose}>
-          <p>
-            Every user and program on the server's machine can connect as the superuser, and read or change all data.
-          </p>
+          <p>Root and the user that runs the server can connect as the superuser, with all their programs.</p>
           <p>To set a password, run this command there:</p>
           <pre className="statement">ndb passwd</pre>
         </Dialog>

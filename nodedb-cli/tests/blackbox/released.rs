@@ -58,7 +58,8 @@ impl Stored {
             let entry: Value = serde_json::from_str(line).expect("an entry");
             let now = UNIX_EPOCH.elapsed().expect("a clock").as_secs();
             let has_expired = entry["expires"].as_u64().is_some_and(|at| at < now);
-            if has_expired || is_copy && entry["needs"] == "original" {
+            let was_unsupported = entry["answer"] == "0A000";
+            if has_expired || was_unsupported || is_copy && entry["needs"] == "original" {
                 continue;
             }
             let (began, mut answer) = (Instant::now(), send(server, &entry).await);
