@@ -56,9 +56,12 @@ def check_urls(site):
             "dump dump.sql",
             "generate --lang ts",
             "backup backup",
-            "passwd",
         ]:
-            site.ndb(*command.split(), stdin=PASSWORD, NODEDB_URL=url)
+            site.ndb(*command.split(), NODEDB_URL=url)
+        if token in url:
+            site.refused("a token cannot set the password", "passwd", stdin=PASSWORD, NODEDB_URL=url)
+        else:
+            site.ndb("passwd", stdin=PASSWORD, NODEDB_URL=url)
         assert f"moved{count}" in Path("dump.sql").read_text()
         site.refused("not part of a cluster", "cluster", "status", NODEDB_URL=url)
     same([mode("dump.sql"), mode("server.log")], [0o600] * 2)

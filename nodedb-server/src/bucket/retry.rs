@@ -144,6 +144,6 @@ mod tests {
         assert!(busy.iter().all(|pause| *pause <= PAUSE_BOUNDS.1));
         assert_ne!(busy, pauses(Cause::Passing));
         assert!(pauses(Cause::Refused).iter().sum::<Duration>() < Duration::from_secs(2));
-        assert_eq!(pauses(Cause::Definite), []);
+        assert!(pauses(Cause::Definite).is_empty());
     }
 }

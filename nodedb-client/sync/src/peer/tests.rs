@@ -215,7 +215,7 @@ proptest! {
     fn a_deletion_removes_only_the_inserts_that_it_has_seen(history in histories(4)) {
         let mut nodes = Vec::from_iter((1..).take(NODES).map(Node::new));
         // For each node, the numbers of the inserts that it has received, and of those that it knows to be deleted.
-        let mut known = vec![[0_u64; 2]; NODES];
+        let mut known = [[0_u64; 2]; NODES];
         for (number, step) in history.into_iter().enumerate() {
             let at = step.0;
             match step.2 {

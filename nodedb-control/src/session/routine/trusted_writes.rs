@@ -35,9 +35,12 @@ pub(super) fn is_of_rule(call: &Invocation) -> bool {
         )
 }
 
-/// A session's answers for one version of the catalog, by the routine and by whether its caller is trusted.
+/// A routine, and whether its caller is trusted.
+type Question = (CollectionId, bool);
+
+/// A session's answers for one version of the catalog.
 #[derive(Default)]
-pub(in crate::session) struct Answers(RefCell<(u64, HashMap<(CollectionId, bool), bool>)>);
+pub(in crate::session) struct Answers(RefCell<(u64, HashMap<Question, bool>)>);
 
 impl Answers {
     /// Whether `routine`, or one that it calls, may write as trusted code. It errs on the side of yes.
