@@ -207,7 +207,7 @@ async fn the_nodes_of_a_cluster_of_each_release_open_in_place() {
     }
 }
 
-/// These are the steps of `docs/guides/upgrades.md`.
+/// The exports are loaded by the steps of `docs/guides/upgrades.md`.
 #[tokio::test]
 async fn the_exports_of_the_first_formats_load() {
     for format in [1, 4] {

@@ -26,7 +26,20 @@ pub const CONTENTS_COPY: &str = "backup.list.copy";
 const VERSION: u32 = 5;
 /// A list that names no cold tables has this version, so that the previous release can still read it.
 const VERSION_WITHOUT_COLD: u32 = 4;
+/// Earlier versions have no [`CONTENTS_COPY`].
+const VERSION_WITH_COPY: u32 = 3;
 const VERSION_MIN: u32 = 1;
+
+fn version_of(list: &[u8]) -> Option<u32> {
+    let text = std::str::from_utf8(list).ok()?;
+    let number = text.lines().next()?.strip_prefix("nodedb backup ")?;
+    number.parse().ok()
+}
+
+/// Whether the writer of the main list `list` also writes its copy.
+pub(super) fn has_copy(list: &[u8]) -> bool {
+    version_of(list) >= Some(VERSION_WITH_COPY)
+}
 
 /// Length and checksum of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -373,11 +386,7 @@ impl Contents {
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Contents> {
         let wrong = || damaged(path, "the list of the backup's files is damaged");
         let text = std::str::from_utf8(bytes).map_err(|_| wrong())?;
-        let first = text
-            .lines()
-            .next()
-            .and_then(|l| l.strip_prefix("nodedb backup "));
-        let version: u32 = first.and_then(|v| v.parse().ok()).ok_or_else(wrong)?;
+        let version = version_of(bytes).ok_or_else(wrong)?;
         let body = text.len().checked_sub("crc32c 00000000\n".len());
         let (body, last) = body
             .and_then(|at| text.split_at_checked(at))

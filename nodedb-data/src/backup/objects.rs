@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use nodedb_types::{Failure, Result, SqlState, threshold};
 
-use super::contents::{CONTENTS, CONTENTS_COPY, Contents, Listed, Sum};
+use super::contents::{CONTENTS, CONTENTS_COPY, Contents, Listed, Sum, has_copy};
 use super::damaged;
 use super::name::Name;
 
@@ -85,13 +85,13 @@ pub struct MainList {
     pub is_doubled: bool,
 }
 
-fn read_list(objects: &dyn Objects, name: &str) -> Result<Option<(Contents, String)>> {
+fn read_list(objects: &dyn Objects, name: &str) -> Result<Option<(Contents, Object)>> {
     verified(|| {
         let Some(list) = objects.get(name, None)? else {
             return Ok(None);
         };
         let contents = Contents::decode(&objects.location().join(name), &list.bytes)?;
-        Ok(Some((contents, list.version)))
+        Ok(Some((contents, list)))
     })
 }
 
@@ -108,26 +108,27 @@ pub fn read_contents(objects: &dyn Objects) -> Result<Option<MainList>> {
     let (contents, version, problem) = match (main, copy) {
         (Ok(None), Ok(None)) => return Ok(None),
         (Err(failure), Ok(None) | Err(_)) | (Ok(None), Err(failure)) => return Err(failure),
-        (Ok(Some((main, version))), Ok(Some((copy, _)))) if copy.sequence <= main.sequence => {
+        (Ok(Some((main, file))), Ok(Some((copy, _)))) if copy.sequence <= main.sequence => {
             // A writer may have ended between the two files.
             return Ok(Some(MainList {
                 is_doubled: main == copy,
                 contents: main,
-                version: Some(version),
+                version: Some(file.version),
                 problem: None,
             }));
         }
-        (Ok(Some((main, version))), Ok(Some((copy, _)))) => {
+        (Ok(Some((main, file))), Ok(Some((copy, _)))) => {
             let (old, new) = (main.sequence, copy.sequence);
             let what =
                 format!("the file is outdated: it is list {old}, but list {new} was written");
-            (copy, Some(version), Some(wrong(CONTENTS, &what)))
+            (copy, Some(file.version), Some(wrong(CONTENTS, &what)))
         }
-        (Ok(Some((main, version))), Ok(None)) => {
-            let problem = (main.sequence > 1).then(|| wrong(CONTENTS_COPY, MISSING));
-            (main, Some(version), problem)
+        (Ok(Some((main, file))), Ok(None)) => {
+            let problem =
+                (main.sequence > 1 && has_copy(&file.bytes)).then(|| wrong(CONTENTS_COPY, MISSING));
+            (main, Some(file.version), problem)
         }
-        (Ok(Some((main, version))), Err(failure)) => (main, Some(version), Some(failure)),
+        (Ok(Some((main, file))), Err(failure)) => (main, Some(file.version), Some(failure)),
         (Ok(None), Ok(Some((copy, _)))) => (copy, None, Some(wrong(CONTENTS, MISSING))),
         (Err(failure), Ok(Some((copy, _)))) => {
             (copy, objects.versions()?.remove(CONTENTS), Some(failure))
