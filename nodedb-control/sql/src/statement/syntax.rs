@@ -229,7 +229,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("alter publication", super::publication::alter, "ALTER PUBLICATION", Schema, "Changes the tables, the options, the name or the owner of a publication."),
     row("drop publication", object::drop, "DROP PUBLICATION", Schema, "Drops publications."),
     row("create tablespace", super::tablespace::create, "CREATE TABLESPACE", Schema, "Names the place in a bucket for cold tables and Iceberg's files."),
-    row("alter tablespace", super::tablespace::alter, "ALTER TABLESPACE", Schema, "Changes the option `keep`, the name or the owner of a tablespace."),
+    row("alter tablespace", super::tablespace::alter, "ALTER TABLESPACE", Schema, "Changes the options, the name or the owner of a tablespace."),
     row("drop tablespace", super::tablespace::drop, "DROP TABLESPACE", Schema, "Drops a tablespace that has no cold table."),
     row("create model", super::model::create, "CREATE MODEL", Schema, "Defines an embedding model, which turns texts into vectors."),
     row("alter model", super::model::alter, "ALTER MODEL", Schema, "Changes the options, the name or the owner of a model."),
