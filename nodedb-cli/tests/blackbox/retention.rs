@@ -65,6 +65,34 @@ async fn retention_waits_for_an_aggregate_also_across_a_kill() {
 }
 
 #[tokio::test]
+async fn retention_waits_for_the_foreign_keys_of_a_load() {
+    let folder = Folder::new("retention-load");
+    let server = Server::launch(&mut serving(folder.path(), &[])).expect("it starts");
+    let (loader, other) = (server.connect().await, server.connect().await);
+    let series = "(id int PRIMARY KEY, at timestamptz) WITH (engine = 'timeseries', time_column = 'at', retention = '1 second')";
+    rows(&loader, "SET check_function_bodies = false").await;
+    rows(&loader, &format!("CREATE TABLE loaded {series}")).await;
+    rows(
+        &loader,
+        "INSERT INTO loaded VALUES (1, '2001-01-01'), (2, '2001-01-01')",
+    )
+    .await;
+    rows(&other, &format!("CREATE TABLE other {series}")).await;
+    // The job visits all tables of an owner in turn.
+    for _ in 0..2 {
+        rows(&other, "INSERT INTO other VALUES (1, '2001-01-01')").await;
+        until(&server, "SELECT count(*) FROM other", "0").await;
+    }
+    rows(
+        &loader,
+        "CREATE TABLE child (id int REFERENCES loaded); INSERT INTO child VALUES (1)",
+    )
+    .await;
+    rows(&loader, "RESET check_function_bodies").await;
+    until(&server, "SELECT count(*) FROM loaded", "1").await;
+}
+
+#[tokio::test]
 async fn maintaining_partitions_beside_another_session_succeeds() {
     let folder = Folder::new("maintain-twice");
     let server = Server::launch(&mut serving(folder.path(), &[])).expect("it starts");
@@ -99,24 +127,32 @@ async fn vacuum_full_erases_the_former_cold_rows_that_no_backup_needs() {
         ),
         &cold("saved"),
         &format!("BACKUP TO '{}'", backup.display()),
+        &cold("older"),
+        "DROP TABLE saved",
     ] {
         rows(&client, sql).await;
     }
+    // A backup may be anywhere by now, so its files get no date.
+    let undated = "SELECT string_agg(table_name, ' ' ORDER BY table_name) FROM ndb_file_sets \
+        WHERE state = 'released' AND deleted_after IS NULL";
+    until(&server, undated, "saved").await;
+    // The next start could be that of a clone of the disk.
     server.kill();
     let server = start();
     let client = server.connect().await;
-    for sql in [&cold("unsaved"), "DROP TABLE saved, unsaved"] {
+    for sql in [&cold("unsaved"), "DROP TABLE older, unsaved"] {
         rows(&client, sql).await;
     }
-    let dated = "SELECT string_agg(table_name, ' ' ORDER BY table_name) FROM ndb_file_sets WHERE deleted_after > now()";
-    until(&server, dated, "saved unsaved").await;
+    let dated = "SELECT string_agg(table_name, ' ') FROM ndb_file_sets WHERE deleted_after > now()";
+    until(&server, dated, "unsaved").await;
     // The snapshot of a job can delay a deletion.
     for _ in 0..10 {
-        if rows(&client, "TABLE ndb_file_sets").await.len() == 2 {
+        if rows(&client, "TABLE ndb_file_sets").await.len() == 3 {
             rows(&client, "VACUUM FULL").await;
         }
     }
-    until(&server, dated, "saved").await;
+    until(&server, "SELECT count(*) FROM ndb_file_sets", "2").await;
+    until(&server, undated, "older saved").await;
     let (is_good, said) = ndb(&["check"], &backup);
     assert!(is_good, "{said}");
 }

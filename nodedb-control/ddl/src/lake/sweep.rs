@@ -4,12 +4,10 @@
 //!
 //! 1. It is *released* when no transaction holds it, and no table and no Iceberg snapshot names it. That is final.
 //! 2. Cold rows wait until all older MVCC snapshots on all nodes have ended, and for the tablespace's `keep`. Without
-//!    that option they also wait for the [`backups`] that name them.
+//!    that option they stay if a copy of the database may name them ([`default_keep_seconds`]).
 //! 3. Its files are deleted, if this node's id has written them.
 //! 4. Its row is deleted. A write that never committed may still be uploading, on a thread or on a former leader. So its
 //!    row stays for [`LATE_UPLOAD_US`], and step 3 is repeated meanwhile.
-
-mod backups;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -20,7 +18,7 @@ use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::runtime;
 use nodedb_transaction::catalog::directory::State;
-use nodedb_transaction::catalog::file_set::{Entry, keep_name};
+use nodedb_transaction::catalog::file_set::{Entry, KEEP_FOREVER, keep_name};
 use nodedb_transaction::catalog::system::{COUNTERS, FILE_SETS};
 use nodedb_transaction::node::ledger::{Progress, Retry};
 use nodedb_transaction::node::space::default_keep_seconds;
@@ -98,7 +96,6 @@ async fn sweep(
     let Some(entries) = read(worker, progress, is_hurried).await? else {
         return Ok(());
     };
-    backups::note(worker, &entries).await?;
     let own = entries
         .iter()
         .filter(|entry| ledger.owns(entry) && !is_closed(&worker.node, entry));
@@ -107,7 +104,6 @@ async fn sweep(
     ledger.released_bytes.store(bytes, Relaxed);
     let (mut outcome, mut failed) = (Ok(()), BTreeSet::new());
     let mut due = deletable(&worker.node, &released, cause)?;
-    backups::keep_named(worker, &entries, &mut due).await?;
     progress.is_waiting = (released.iter()).any(|own| is_due_soon(&worker.node, own, progress));
     let (now_ns, retries) = (worker.runtime.now_ns(), &mut progress.retries);
     let is_paused = |retry: &Retry| retry.due_ns > now_ns && !is_hurried;
@@ -171,10 +167,7 @@ async fn read(
     let ended_holds = Some(node.ledger.ended_holds.load(SeqCst));
     let versions = node.catalogs.all().into_iter().map(|own| own.version());
     let version = versions.max().unwrap_or_default();
-    let is_due = is_hurried
-        || version != progress.catalog_version
-        || now_ns >= progress.due_ns
-        || node.monitor.backups.has_news.load(SeqCst);
+    let is_due = is_hurried || version != progress.catalog_version || now_ns >= progress.due_ns;
     if node.ledger.setup.get().is_none() {
         Ok(None)
     } else if ended_holds != progress.ended_holds || progress.has_rows && is_due {
@@ -270,8 +263,7 @@ fn has_aged(node: &Node, at: CommitTs, age_us: i64) -> bool {
 
 /// Whether a released folder may become due before the next search, which finds the others.
 fn is_due_soon(node: &Node, entry: &Entry, progress: &Progress) -> bool {
-    // The default is long, and a backup can hold its files for much longer.
-    let kept_us = entry.kept_us(0).filter(|_| !backups::has_default(entry));
+    let kept_us = entry.kept_us(default_keep_seconds(node, entry));
     let kept = entry.released.zip(kept_us);
     let search_us = (SEARCH_NS / 1000) as i64;
     let retry = progress.retries.get(&entry.location);
@@ -296,13 +288,13 @@ fn deletable<'a>(node: &Node, entries: &[&'a Entry], cause: Cause) -> Result<Vec
                 None => !has_aged(node, at, SILENT_NODE_US),
             })
     };
-    let default_seconds = default_keep_seconds(node);
     released.retain(|(entry, at)| {
+        let default_seconds = match default_keep_seconds(node, entry) {
+            seconds if seconds == KEEP_FOREVER || cause != Cause::VacuumFull => seconds,
+            _ => 0,
+        };
         let is_old = (entry.kept_us(default_seconds)).is_some_and(|us| has_aged(node, *at, us));
-        let is_erased = cause == Cause::VacuumFull
-            && backups::has_default(entry)
-            && backups::is_uncopied(node, entry);
-        (is_old || is_erased || setup.ignores_keep) && !(entry.has_cold_rows() && may_be_read(*at))
+        (is_old || setup.ignores_keep) && !(entry.has_cold_rows() && may_be_read(*at))
     });
     Ok(released.into_iter().map(|(entry, _)| entry).collect())
 }

@@ -41,7 +41,14 @@ pub(super) async fn begin(
     let Some(table) = ddl.catalog().collection(name).cloned() else {
         return Ok(());
     };
+    let node = &ddl.worker().node;
+    let session = node.sessions.activity(ddl.context.session);
+    let hold = || (session.as_ref()).is_some_and(|own| own.hold_if_loading(table.first_id()));
     if !is_aging(&table) {
+        // `pg_dump` writes the retention first, and the foreign keys that protect old rows last.
+        if matches!(timeseries::retention(&table), Ok(Some(_))) {
+            hold();
+        }
         return Ok(());
     }
     let is_new = |option: &str| {
@@ -57,9 +64,7 @@ pub(super) async fn begin(
         let what = format!("{COLD_AFTER} on a table that is referenced by a foreign key");
         return Err(Failure::unsupported(what));
     }
-    let node = &ddl.worker().node;
-    let session = node.sessions.activity(ddl.context.session);
-    if session.is_some_and(|own| own.hold_if_loading(table.first_id())) {
+    if hold() {
         return Ok(());
     }
     let ddl = &rewrite::owner_of(ddl, &table);

@@ -15,8 +15,6 @@ pub(super) const COLUMNS: [(&str, DataType, bool); 2] = [
 
 /// The prefix of the rows of `sys.counters` that have the `keep` of an altered tablespace, in seconds. -1 means the default.
 pub const KEEP_PREFIX: &str = "keep.";
-/// The prefix of the rows of `sys.counters` that list the backups which may name file sets.
-pub const BACKUP_PREFIX: &str = "backup.";
 pub use nodedb_types::file_set::KEEP_FOREVER;
 /// The member of a stored entry that says that it has the default `keep` if it has none. Without it, none means forever.
 const HAS_DEFAULT: &str = "has_default";

@@ -284,7 +284,7 @@ impl Activity {
         *loaded = is_loading.then(|| loaded.take().unwrap_or_default());
     }
 
-    /// If the session loads a dump, keeps background jobs from changing the partitions of a table, and returns true.
+    /// If the session loads a dump, keeps background jobs from the partitions and old rows of a table, and returns true.
     pub fn hold_if_loading(&self, table: CollectionId) -> bool {
         let loaded = &mut self.lock().loaded;
         loaded.as_mut().map(|all| all.push(table)).is_some()

@@ -2,7 +2,6 @@
 //!
 //! The threads that write them publish a summary after each success. So reading the view never waits for a disk or a bucket.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::array::RecordBatch;
@@ -39,8 +38,6 @@ pub struct StoredBackup {
 #[derive(Default)]
 pub struct StoredBackups {
     all: Mutex<Vec<StoredBackup>>,
-    /// Whether `BACKUP TO` has succeeded since the ledger of file sets has last noted the backups.
-    pub has_news: AtomicBool,
 }
 
 impl StoredBackups {
@@ -48,20 +45,10 @@ impl StoredBackups {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns each location other than the archive, with the first and the last moment that it can restore.
-    pub fn periods(&self) -> Vec<(String, (i64, i64))> {
-        let period = |own: &StoredBackup| {
-            let (first, last) = own.periods.first().zip(own.periods.last())?;
-            (!own.is_archive).then(|| (own.location.clone(), (first.0, last.1)))
-        };
-        self.all().iter().filter_map(period).collect()
-    }
-
     /// Adds a summary, or replaces that of the same location.
     pub fn publish(&self, backup: StoredBackup) {
         let mut all = self.all();
         all.retain(|other| other.location != backup.location);
-        self.has_news.fetch_or(!backup.is_archive, Ordering::SeqCst);
         all.push(backup);
         let others = Vec::from_iter((0..all.len()).filter(|at| !all[*at].is_archive));
         if others.len() > LOCATIONS_MAX {

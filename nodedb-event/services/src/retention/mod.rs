@@ -111,7 +111,12 @@ async fn advance_all(
     mut passes: OwnedMutexGuard<Passes>,
     tables: Vec<Arc<Collection>>,
 ) {
+    let sessions = context.worker.node.sessions.activities();
     for table in tables.iter().take_while(|_| !context.must_stop()) {
+        // The foreign keys of a dump come after its rows.
+        if sessions.iter().any(|own| own.is_loading(table.first_id())) {
+            continue;
+        }
         let pass = passes.entry(table.id);
         let pass = pass.or_insert_with(|| Pass::new(table.clone()));
         if let Err(failure) = pass.advance(&context).await {

@@ -13,11 +13,13 @@ use super::view::SpaceTable;
 use super::{sees_all_sizes, sees_size_of};
 use crate::catalog::consumer::shown;
 use crate::catalog::file_set::{Entry, KEEP_FOREVER};
-use crate::node::Node;
 use crate::node::virtual_table::{batch_of, columns_of};
+use crate::node::{Node, forks};
 
-/// The least default of `keep`. It covers the copies that the node does not know, such as a backup that was moved.
+/// The default of `keep`, for files that no copy of the database can name.
 const COLD_KEEP_SECONDS: u64 = 30 * 86_400;
+/// The time of a backup is rounded to milliseconds.
+const ROUNDING_US: i64 = 1000;
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENT: DataType = DataType::TimestampTz;
@@ -44,14 +46,27 @@ pub struct Copied {
     pub note_handled: Box<dyn Fn() -> Result<()> + Send + Sync>,
 }
 
-/// Returns how long released cold rows stay at least in a tablespace without the option `keep`.
-pub fn default_keep_seconds(node: &Node) -> u64 {
-    // A node does not know the backups of the others.
-    if node.cluster().is_some_and(|own| own.raft.nodes().len() > 1) {
-        return KEEP_FOREVER;
+/// Returns how long the released cold rows of a folder stay in a tablespace without the option `keep`.
+///
+/// A backup may have been moved or restored anywhere, so its readers cannot be asked. The files therefore stay forever if
+/// a copy of the database may name them. A clone of a disk looks like a restart, so that includes all files of earlier starts.
+pub fn default_keep_seconds(node: &Node, entry: &Entry) -> u64 {
+    let started = node.clock.own_times().0.first().map(|own| own.first);
+    let backups = (node.backups.get()).map_or_default(|own| own.status());
+    let stored_us = backups.stored_ms as i64 * 1000;
+    let has_archive = (node.ledger.setup.get()).is_none_or(|own| (own.archive_keep)().is_some());
+    let is_uncopied = started.is_some_and(|at| at <= entry.begun)
+        && stored_us + ROUNDING_US < node.clock.wall_times().unix_us(entry.begun)
+        && !has_archive
+        && !backups.is_writing
+        // A node does not know the backups of the others.
+        && node.cluster().is_none_or(|own| own.raft.nodes().len() == 1)
+        && forks::list(&node.monitor).is_empty();
+    if is_uncopied {
+        COLD_KEEP_SECONDS
+    } else {
+        KEEP_FOREVER
     }
-    let archive = (node.ledger.setup.get()).and_then(|own| (own.archive_keep)());
-    archive.unwrap_or(0).max(COLD_KEEP_SECONDS)
 }
 
 pub(in crate::node) struct FileSetTable(pub SpaceTable);
@@ -67,7 +82,7 @@ impl FileSetTable {
         };
         let released_us = entry.released.map(|at| times.unix_us(at));
         let deleted_us = released_us
-            .zip(entry.kept_us(default_keep_seconds(node)))
+            .zip(entry.kept_us(default_keep_seconds(node, entry)))
             .filter(|_| !is_inherited)
             .and_then(|(released, kept)| released.checked_add(kept));
         let moment = |unix_us: Option<i64>| unix_us.map_or(Value::Null, Value::TimestampTz);
