@@ -78,7 +78,7 @@ pub struct Dump {
     /// Leave out privileges: GRANT, REVOKE and ALTER DEFAULT PRIVILEGES
     #[arg(long)]
     no_privileges: bool,
-    /// Succeed without the frozen buckets of views, and without the objects that only a superuser can dump
+    /// Succeed without frozen buckets, unread events, dead letters, and the objects that cannot be dumped
     #[arg(long)]
     allow_incomplete: bool,
     /// Leave out the peers. Nodes with one schema have different ones.
@@ -161,11 +161,15 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
         "SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3",
     )
     .await?;
+    let undumpable = missing::undumpable(client, dump).await?;
     let schema = Schema::read(client, dump).await?;
     let exit = write_statements(client, dump, &schema, out).await?;
     let lacks_objects = missing::lacks_objects_of_superusers(client, dump).await?;
     if lacks_objects {
         out.comment("INCOMPLETE: objects that only a superuser can dump are missing")?;
+    }
+    for what in &undumpable {
+        out.comment(&format!("INCOMPLETE: the dump lacks {what:?}"))?;
     }
     if Schema::read(client, dump).await? != schema {
         bail!("the schema changed during the dump\n  run ndb dump again");
@@ -173,7 +177,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     out.empty_line()?;
     out.comment("end of the dump")?;
     out.flush()?;
-    Ok(if lacks_objects {
+    Ok(if lacks_objects || !undumpable.is_empty() {
         Exit::CommandFailed
     } else {
         exit

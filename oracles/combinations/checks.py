@@ -189,7 +189,7 @@ class Fingerprint:
 def same_after_dump(round_):
     node, file = round_.node, f"{round_.node.directory}.sql"
     fingerprint = round_.fingerprint()
-    if error := node.command("dump", file, "--url", node.url()):
+    if error := node.command("dump", file, "--allow-incomplete", "--url", node.url()):
         raise Difference(f"ndb dump fails: {error}")
     with ConnectedServer(node.ndb, f"{node.directory}-loaded", round_.draw.randint(1, 3)) as copy:
         copy.connection.must(ROLES)

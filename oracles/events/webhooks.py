@@ -192,7 +192,8 @@ def dump_and_log(node, options):
     file = f"{node.folder}/dump.sql"
     copy = Server(options.ndb, f"{node.folder}/copy", 1, ALLOW)
     try:
-        subprocess.run([options.ndb, "dump", file, "--url", node.url()], check=True, capture_output=True)
+        dump = [options.ndb, "dump", file, "--allow-incomplete", "--url", node.url()]
+        subprocess.run(dump, check=True, capture_output=True)
         subprocess.run([options.ndb, "load", file, "--url", copy.url()], check=True, capture_output=True)
         problems = expect("after a dump", *(run(server, "SHOW WEBHOOKS WITH SECRETS") for server in (copy, node)))
     finally:

@@ -195,7 +195,7 @@ def state_of(node, database="nodedb"):
     connection, state = node.connect(database), collections.defaultdict(list)
     must(connection, f"SET statement_timeout = '{HANG_S}s'")
     must(connection, "WAIT FOR CONSUMERS")
-    dump = node.command("dump", f"{database}.sql", "--url", node.url(database))
+    dump = node.command("dump", f"{database}.sql", "--allow-incomplete", "--url", node.url(database))
     if dump.returncode:
         raise Stopped(f"ndb dump fails: {dump.stderr[-500:]}")
     with open(f"{node.folder}/{database}.sql") as file:

@@ -55,6 +55,14 @@ const REVOCATION: &str = "DECLARE statement text; BEGIN FOR statement IN
     WHERE e.extname IN ($names) AND a.grantee <> o.owner AND (a.grantee <> 0 OR o.class <> 1255)
 LOOP EXECUTE statement; END LOOP; END";
 
+/// For each policy and trigger of a member that the role can alter: the statement that drops it, and the member. The copies of
+/// partitions go with their originals, and `INSTEAD OF` triggers are not dumped.
+const DROPS: &str = "SELECT format('DROP %s IF EXISTS %I ON %s', o.kind, o.name, c.oid::regclass), c.oid::regclass::text \
+     FROM (SELECT 'POLICY' AS kind, polname AS name, polrelid AS relation FROM pg_policy \
+     UNION ALL SELECT 'TRIGGER', tgname, tgrelid FROM pg_trigger WHERE NOT tgisinternal AND tgparentid = 0 AND (tgtype & 64) = 0) o \
+     JOIN pg_class c ON c.oid = o.relation JOIN pg_depend d ON d.classid = 1259 AND d.objid = c.oid AND d.deptype = 'e' \
+     WHERE d.objid >= 1048576 AND pg_has_role(c.relowner, 'USAGE') ORDER BY 1";
+
 /// The routines and relations that belong to extensions.
 pub struct Members(Vec<Row>);
 
@@ -116,6 +124,23 @@ pub(super) async fn write_rows(
         }
     }
     Ok(sequences)
+}
+
+/// Makes room for the policies and triggers of members, and returns these members. What a user has added or changed cannot be
+/// told from what the scripts create, so a dump has all of them. A plan leaves members alone.
+pub(super) async fn drop_rules(
+    client: &Client,
+    dump: &Dump,
+    out: &mut Script,
+) -> Result<BTreeSet<String>> {
+    let mut members = BTreeSet::new();
+    if !dump.is_for_plan() {
+        for row in ask(client, DROPS).await? {
+            out.command(Gap::None, row.text(0))?;
+            members.insert(row.text(1).to_owned());
+        }
+    }
+    Ok(members)
 }
 
 /// Writes a statement that undoes the grants of the scripts. The dump then grants what is still in force, so a privilege

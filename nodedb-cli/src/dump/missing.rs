@@ -14,17 +14,30 @@ use crate::words::{Words, identifiers, list};
 pub const COLD_TABLES: &str = "SELECT format('%I.%I', schemaname, tablename) FROM pg_catalog.pg_tables \
      WHERE tablespace IS NOT NULL ORDER BY 1";
 
-/// A row for each incremental view with data, each of its dates and timestamps, and each source with a retention. It has the
-/// view, the column and its number, the view's query, the retention, and the source's time column.
+/// A row for each incremental view with data, each of its dates and timestamps, and each source. It has the view, the column and
+/// its number, the view's query, the source's retention and time column, and the time before which buckets are frozen. The
+/// server of an earlier release lacks that last one.
 const AGING_VIEWS: &str = "SELECT DISTINCT v.oid::regclass::text, quote_ident(a.attname), a.attnum, pg_get_viewdef(v.oid), \
-     substr(o.text, 11), coalesce((SELECT substr(t, 13) FROM unnest(s.reloptions) t WHERE starts_with(t, 'time_column=')), \
+     (SELECT substr(t, 11) FROM unnest(s.reloptions) t WHERE starts_with(t, 'retention=')), \
+     coalesce((SELECT substr(t, 13) FROM unnest(s.reloptions) t WHERE starts_with(t, 'time_column=')), \
      (SELECT k.attname::text FROM pg_partitioned_table p JOIN pg_attribute k ON k.attrelid = p.partrelid \
-     AND k.attnum = p.partattrs[0] WHERE p.partrelid = s.oid)) \
-     FROM pg_class v JOIN pg_attribute a ON a.attrelid = v.oid JOIN pg_rewrite r ON r.ev_class = v.oid \
-     JOIN pg_depend d ON d.objid = r.oid AND d.classid = 'pg_rewrite'::regclass \
-     JOIN pg_class s ON s.oid = d.refobjid CROSS JOIN LATERAL unnest(s.reloptions) o (text) \
+     AND k.attnum = p.partattrs[0] WHERE p.partrelid = s.oid)), to_jsonb(c) ->> 'frozen_before' \
+     FROM pg_class v JOIN pg_namespace n ON n.oid = v.relnamespace \
+     JOIN pg_attribute a ON a.attrelid = v.oid JOIN pg_rewrite r ON r.ev_class = v.oid \
+     JOIN pg_depend d ON d.objid = r.oid AND d.classid = 'pg_rewrite'::regclass JOIN pg_class s ON s.oid = d.refobjid \
+     LEFT JOIN pg_catalog.ndb_consumers c ON c.kind = 'view' AND c.name = concat_ws('.', nullif(n.nspname, 'public'), v.relname) \
      WHERE v.relkind = 'm' AND v.relispopulated AND 'incremental=true' = ANY (v.reloptions) \
-     AND a.attnum > 0 AND a.atttypid IN (1082, 1114, 1184) AND starts_with(o.text, 'retention=') ORDER BY 1";
+     AND a.attnum > 0 AND a.atttypid IN (1082, 1114, 1184) ORDER BY 1";
+/// The consumers whose work a load cannot repeat: the id, the kind and name, the dead letters, and the state.
+const CONSUMERS: &str = "SELECT id, kind || ' ' || name, dead_letters, state FROM pg_catalog.ndb_consumers \
+     WHERE kind IN ('trigger', 'webhook') ORDER BY 2";
+/// How long a dump waits for a consumer.
+const CONSUMER_WAIT: &str = "SET statement_timeout = '30s'";
+const UNLISTABLE_PROVIDERS: &str = "SELECT p.name FROM pg_catalog.ndb_auth_providers p \
+     JOIN pg_catalog.pg_roles r ON r.rolname = p.roles[1] WHERE r.rolsuper";
+/// A subscription of offline sync needs empty tables, and only a superuser sees the connection of the other kind.
+const UNDUMPED_SUBSCRIPTIONS: &str = "SELECT name FROM pg_catalog.ndb_subscriptions \
+     UNION SELECT subname::text FROM pg_catalog.pg_subscription WHERE coalesce(subconninfo, '') = ''";
 
 /// The tables that the server has set aside. `versioned`: those that have a history.
 pub async fn set_aside(client: &Client, tables: &[Table], versioned: &[String]) -> Vec<String> {
@@ -71,19 +84,23 @@ pub async fn damage_of_cold(client: &Client, table: &str) -> Option<String> {
     is_of_files.then(|| told(&error))
 }
 
-/// The incremental views that have rows from before the retention of a source. The `REFRESH` of a load cannot compute those.
+/// The incremental views that have rows from before the present or a former retention of a source. The `REFRESH` of a load cannot compute those.
 pub async fn frozen_buckets(client: &Client, dump: &Dump) -> Result<Vec<String>> {
     let mut found: Vec<String> = Vec::new();
     if dump.schema_only || dump.allow_incomplete {
         return Ok(found);
     }
     for row in ask(client, AGING_VIEWS).await? {
-        if !shows_time(row.text(3), row.text(2).parse()?, row.text(5)) {
+        if row.field(4).or(row.field(6)).is_none()
+            || !shows_time(row.text(3), row.text(2).parse()?, row.text(5))
+        {
             continue;
         }
-        let (view, column, retention) = (row.text(0), row.text(1), literal(row.text(4)));
+        let (view, column) = (row.text(0), row.text(1));
+        let [retention, frozen] = [4, 6].map(|at| row.field(at).map_or("NULL".to_owned(), literal));
         let probe = format!(
-            "SELECT 1 FROM {view} WHERE {column} < now() - least({retention}::interval, '6000 years') LIMIT 1"
+            "SELECT 1 FROM {view} WHERE {column} < greatest(now() - least({retention}::interval, '6000 years'), \
+             {frozen}::timestamptz) LIMIT 1"
         );
         if !found.iter().any(|own| own == view) && !ask(client, &probe).await?.is_empty() {
             eprintln!(
@@ -107,6 +124,52 @@ fn shows_time(query: &str, number: usize, time: &str) -> bool {
             .any(|own| names.contains(*own));
         names.contains(time) && (is_bucket || !item.contains('('))
     })
+}
+
+/// Names the other things that no dump can have. It first waits until triggers and webhooks have read all earlier commits, so
+/// it must run before the dump's transaction.
+pub async fn undumpable(client: &Client, dump: &Dump) -> Result<Vec<String>> {
+    let mut found = Vec::new();
+    if dump.postgres || dump.allow_incomplete {
+        return Ok(found);
+    }
+    let lists = [
+        (UNLISTABLE_PROVIDERS, "auth provider", dump.no_privileges),
+        (UNDUMPED_SUBSCRIPTIONS, "subscription", dump.schema_only),
+    ];
+    for (sql, what, _) in lists.into_iter().filter(|(_, _, is_left_out)| !is_left_out) {
+        let rows = ask(client, sql).await?;
+        found.extend(rows.iter().map(|row| format!("{what} {}", row.text(0))));
+    }
+    if !dump.schema_only && !dump.no_owner {
+        found.extend(unread_events(client).await?);
+    }
+    for what in &found {
+        eprintln!("the dump lacks {what}\n  --allow-incomplete accepts the loss");
+    }
+    Ok(found)
+}
+
+async fn unread_events(client: &Client) -> Result<Vec<String>> {
+    let mut found = Vec::new();
+    ask(client, CONSUMER_WAIT).await?;
+    for row in ask(client, CONSUMERS).await? {
+        let wait = format!("WAIT FOR CONSUMER {}", row.text(0));
+        // A restored copy must not call the receivers of its original.
+        if row.text(3) != "held"
+            && let Err(error) = client.simple_query(&wait).await
+            // A follower cannot wait.
+            && error.code() != Some(&SqlState::FEATURE_NOT_SUPPORTED)
+        {
+            let (name, why) = (row.text(1), told(&error));
+            found.push(format!("the events that wait for {name}: {why}"));
+        }
+    }
+    ask(client, "SET statement_timeout = 0").await?;
+    let consumers = ask(client, CONSUMERS).await?;
+    let failed = consumers.iter().filter(|row| row.text(2) != "0");
+    found.extend(failed.map(|row| format!("the dead letters of {}", row.text(1))));
+    Ok(found)
 }
 
 /// Whether the role is no superuser, and the dump would otherwise have a model, a webhook or an auth provider.

@@ -238,11 +238,12 @@ impl Schema {
         super::extras::write(client, |name| all.has(name), &mut after).await?;
         all.write_comments(&mut after)?;
         all.write_streams(&mut after)?;
+        let ruled = super::extension::drop_rules(client, dump, &mut after).await?;
+        let has_rules = |name: &str| all.has(name) || ruled.contains(name);
         // After the rows, so that loading them fires nothing.
-        let async_triggers =
-            super::triggers::write(client, dump, |name| all.has(name), &mut after).await?;
+        let async_triggers = super::triggers::write(client, dump, has_rules, &mut after).await?;
         let is_foreign = |sql: &str| mentions(sql, &left_out);
-        access::write_policies(client, |name| all.has(name), is_foreign, &mut after).await?;
+        access::write_policies(client, has_rules, is_foreign, &mut after).await?;
         super::extension::undo_grants(client, dump, &mut after).await?;
         let has_access = |name: &str| all.has(name) || members.has_relation(name);
         access::write(client, dump, has_access, &routines, &mut after).await?;

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nodedb_ddl::table::incremental::Analysis;
+use nodedb_ddl::table::incremental::{Analysis, State};
 use nodedb_ddl::table::timeseries;
 use nodedb_query::Bound;
 use nodedb_sql::parse::Statement;
@@ -109,21 +109,25 @@ fn of_database(worker: &Worker, catalog: &Arc<Snapshot>) -> BTreeSet<&'static st
     missing
 }
 
-/// Whether a materialized view keeps the buckets whose rows the retention of its source deletes.
+/// Whether a materialized view keeps the buckets whose rows the retention of its source deletes, or has deleted.
 fn freezes(worker: &Worker, catalog: &Arc<Snapshot>, view: &Collection) -> bool {
-    let analysis = view.consumer().map(|_| Analysis::of(worker, catalog, view));
-    let Some(Ok(Analysis {
+    let Some(id) = view.consumer() else {
+        return false;
+    };
+    let Ok(Analysis {
         query,
         bucket: Some(bucket),
         ..
-    })) = analysis
+    }) = Analysis::of(worker, catalog, view)
     else {
         return false;
     };
-    matches!(
-        timeseries::retention(&query.sources[bucket.source]),
-        Ok(Some(_))
-    )
+    let progress = worker.node.sessions.consumers.of(id).progress();
+    State::of(&progress.position).deleted_before_us > i64::MIN
+        || matches!(
+            timeseries::retention(&query.sources[bucket.source]),
+            Ok(Some(_))
+        )
 }
 
 fn of_table(catalog: &Snapshot, table: &Collection) -> BTreeSet<&'static str> {

@@ -116,6 +116,47 @@ async fn a_dump_keeps_disabled_foreign_keys_and_the_state_of_each_trigger() {
 }
 
 #[tokio::test]
+async fn a_dump_has_the_policies_and_triggers_of_the_members_of_an_extension() {
+    let folder = Folder::new("whole-members");
+    let script = "CREATE TABLE cards (n int); ALTER TABLE cards ENABLE ROW LEVEL SECURITY; CREATE POLICY open ON cards USING (true);
+        CREATE FUNCTION same() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+        CREATE TRIGGER first BEFORE INSERT ON cards FOR EACH ROW EXECUTE FUNCTION same();";
+    let extensions = folder.path().join("extensions");
+    std::fs::create_dir(&extensions).expect("a folder");
+    for (name, text) in [
+        ("deck.control", "default_version = '1'\n"),
+        ("deck--1.sql", script),
+    ] {
+        std::fs::write(extensions.join(name), text).expect(name);
+    }
+    let options = ["--extension-dir", extensions.to_str().expect("a path")];
+    let server =
+        Server::launch(&mut serving(&folder.path().join("data"), &options)).expect("it serves");
+    let client = server.connect().await;
+    for sql in [
+        "CREATE DATABASE copy",
+        "CREATE EXTENSION deck",
+        "CREATE POLICY few ON cards AS RESTRICTIVE USING (n < 3)",
+        "CREATE TRIGGER second BEFORE UPDATE ON cards FOR EACH ROW EXECUTE FUNCTION same()",
+    ] {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    let (source, copy) = (url(&server, "nodedb"), url(&server, "copy"));
+    expect(
+        ndb(&folder, &["dump", "all.sql", "--url", &source]),
+        true,
+        "",
+    );
+    expect(ndb(&folder, &["load", "all.sql", "--url", &copy]), true, "");
+    let names = "SELECT polname FROM pg_policy UNION ALL SELECT tgname FROM pg_trigger ORDER BY 1";
+    expect(
+        run("psql", folder.path(), &["-XAtc", names, &copy]),
+        true,
+        "few\nfirst\nopen\nsecond\n",
+    );
+}
+
+#[tokio::test]
 async fn a_dump_fails_for_buckets_that_only_their_view_has() {
     let folder = Folder::new("whole-frozen");
     let schema = [
@@ -142,6 +183,87 @@ async fn a_dump_fails_for_buckets_that_only_their_view_has() {
         run("pg_dump", folder.path(), &[&url]),
         false,
         "frozen buckets",
+    );
+}
+
+#[tokio::test]
+async fn a_dump_fails_for_the_buckets_of_a_former_retention() {
+    let folder = Folder::new("whole-formerly-frozen");
+    let schema = [
+        "CREATE TABLE points (at TIMESTAMPTZ NOT NULL) WITH (engine = 'timeseries', time_column = 'at')",
+        "INSERT INTO points VALUES ('2001-01-01')",
+        "CREATE MATERIALIZED VIEW daily WITH (incremental) AS SELECT time_bucket('1 day', at), count(*) FROM points GROUP BY 1",
+        "ALTER TABLE points SET (retention = '1 second')",
+    ];
+    let (server, client) = start(&folder, &schema).await;
+    crate::cluster::until(&server, "SELECT count(*) FROM points", "0").await;
+    for sql in ["ALTER TABLE points RESET (retention)", "WAIT FOR CONSUMERS"] {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    let url = url(&server, "nodedb");
+    expect(
+        ndb(&folder, &["dump", "--url", &url]),
+        false,
+        "frozen buckets",
+    );
+    expect(
+        run("pg_dump", folder.path(), &[&url]),
+        false,
+        "frozen buckets",
+    );
+}
+
+#[tokio::test]
+async fn a_dump_has_subscriptions_and_fails_for_unread_events() {
+    let folder = Folder::new("whole-events");
+    let schema = [
+        "CREATE DATABASE copy",
+        "CREATE SUBSCRIPTION far CONNECTION 'postgres://u@127.0.0.1:1/d' PUBLICATION p WITH (connect = false)",
+        "CREATE TABLE t (id INT PRIMARY KEY); CREATE TABLE notes (id INT PRIMARY KEY); CREATE ROLE raised",
+        "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM 1 / NEW.id; RETURN NULL; END'",
+        "CREATE TRIGGER a AFTER INSERT ON t FOR EACH ROW ASYNC EXECUTE FUNCTION f()",
+        "INSERT INTO t VALUES (1)",
+    ];
+    let (server, client) = start(&folder, &schema).await;
+    let (source, copy) = (url(&server, "nodedb"), url(&server, "copy"));
+    expect(
+        ndb(&folder, &["dump", "all.sql", "--url", &source]),
+        true,
+        "",
+    );
+    expect(ndb(&folder, &["load", "all.sql", "--url", &copy]), true, "");
+    let loaded = "SELECT subname, subenabled, subslotname, subpublications FROM pg_subscription";
+    expect(
+        run("psql", folder.path(), &["-XAtc", loaded, &copy]),
+        true,
+        "far|f||{p}",
+    );
+    for (sql, lacking) in [
+        (
+            "INSERT INTO t VALUES (0)",
+            "the dead letters of trigger t.a",
+        ),
+        (
+            "ALTER CONSUMER t.a PAUSE",
+            "the events that wait for trigger t.a",
+        ),
+        (
+            "CREATE SUBSCRIPTION home CONNECTION 'http://127.0.0.1:1' FOR TABLE notes",
+            "subscription home",
+        ),
+        (
+            "CREATE AUTH PROVIDER one ISSUER 'i' AUDIENCE 'a' SECRET HIDDEN ROLES (raised); ALTER ROLE raised SUPERUSER",
+            "auth provider one",
+        ),
+    ] {
+        client.batch_execute(sql).await.expect(sql);
+        let lacking = format!("the dump lacks {lacking}");
+        expect(ndb(&folder, &["dump", "--url", &source]), false, &lacking);
+    }
+    expect(
+        ndb(&folder, &["dump", "--allow-incomplete", "--url", &source]),
+        true,
+        "end of the dump",
     );
 }
 

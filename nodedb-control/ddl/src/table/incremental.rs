@@ -34,6 +34,10 @@ use crate::consumer::{self, Start};
 use crate::object;
 use crate::stop::Stop;
 
+/// The offsets of time zones are multiples of a quarter of an hour, and are less than a week.
+const ZONE_STEP_US: i64 = 15 * 60 * 1_000_000;
+const ZONE_STEPS_MAX: i64 = 7 * 24 * 4;
+
 const OPTION: &str = "incremental";
 
 /// Records which query computed an incremental view's rows, and how retention in the source table has affected them.
@@ -61,7 +65,7 @@ impl State {
     /// The place of `meaning` among the offsets of a position.
     const MEANING_OFFSET: usize = 0;
     /// The place of `deleted_before_us` among the offsets of a position.
-    const DELETED_BEFORE_OFFSET: usize = 1;
+    const DELETED_BEFORE_OFFSET: usize = nodedb_transaction::node::consumers::FROZEN_OFFSET;
 
     pub fn of(position: &Position) -> State {
         let [meaning, deleted_before_us, dropped] =
@@ -145,14 +149,29 @@ impl Analysis {
 
     /// Returns the start of the bucket that has a time. It is `i64::MIN` if there is no such bucket.
     pub(super) fn bucket_start_us(&self, worker: &Worker, time_us: i64) -> i64 {
-        let start = |bucket: &Bucket| {
-            let column = &self.query.sources[bucket.source].columns[bucket.source_column];
-            let time = aging::value_of(time_us, column.data_type);
-            let environment = worker.environment(&Arc::new(SessionInfo::new(RoleId::OWNER)));
-            aging::time_of(&bucket.start_of(&time, &environment).ok()?)
+        let start_us = self.bucket_of(worker, time_us);
+        start_us.unwrap_or(i64::MIN).min(time_us)
+    }
+
+    /// Returns the value of the view's time column for a time of the source. It may be a local time.
+    fn bucket_of(&self, worker: &Worker, time_us: i64) -> Option<i64> {
+        let bucket = self.bucket.as_ref().filter(|_| time_us > i64::MIN)?;
+        let column = &self.query.sources[bucket.source].columns[bucket.source_column];
+        let time = aging::value_of(time_us, column.data_type);
+        let environment = worker.environment(&Arc::new(SessionInfo::new(RoleId::OWNER)));
+        aging::time_of(&bucket.start_of(&time, &environment).ok()?)
+    }
+
+    /// Returns a time before which all source rows are in the buckets before `bucket_us`. It is earlier than `bucket_us`
+    /// if the buckets are in a time zone east of UTC.
+    pub(super) fn rows_before_us(&self, worker: &Worker, bucket_us: i64) -> i64 {
+        let has_later_rows = |time_us: &i64| {
+            let last = self.bucket_of(worker, time_us.saturating_sub(1));
+            last.is_some_and(|own| own >= bucket_us)
         };
-        let bucket = self.bucket.as_ref().filter(|_| time_us > i64::MIN);
-        bucket.and_then(start).unwrap_or(i64::MIN).min(time_us)
+        let times = (0..ZONE_STEPS_MAX).map(|step| bucket_us.saturating_sub(step * ZONE_STEP_US));
+        let mut times = times.skip_while(has_later_rows);
+        times.next().unwrap_or(i64::MIN)
     }
 
     /// Returns the time before which whole buckets are older than the retention of their source. A change that commits from

@@ -395,9 +395,12 @@ impl Consumers {
     }
 }
 
+/// The place among the offsets of an incremental view's position that has the time before which its buckets are frozen.
+pub const FROZEN_OFFSET: usize = 1;
+
 const TEXT: DataType = DataType::Text(None);
 
-pub const COLUMNS: [(&str, DataType); 12] = [
+pub const COLUMNS: [(&str, DataType); 13] = [
     ("id", DataType::Int8),
     ("kind", TEXT),
     ("name", TEXT),
@@ -410,6 +413,7 @@ pub const COLUMNS: [(&str, DataType); 12] = [
     ("dead_letters", DataType::Int8),
     ("last_error", TEXT),
     ("dropped", DataType::Int8),
+    ("frozen_before", DataType::TimestampTz),
 ];
 
 /// The virtual table `ndb_consumers`. A role sees only the consumers that it owns, because their error messages can quote
@@ -440,6 +444,8 @@ impl VirtualTable for ConsumerTable {
             }
             let owner = self.catalog.role_by_id(definition.owner);
             let position = Some(progress.position.commit_ts.0 as i64).filter(|ts| *ts > 0);
+            let frozen_us = (progress.position.offsets.get(FROZEN_OFFSET))
+                .filter(|us| definition.kind == consumer::Kind::View && **us > i64::MIN);
             let row: [Value; COLUMNS.len()] = [
                 Value::Int8(i64::from(definition.id.0)),
                 definition.kind.name().into(),
@@ -461,6 +467,7 @@ impl VirtualTable for ConsumerTable {
                     .map(Failure::message)
                     .into(),
                 Value::Int8(progress.dropped as i64),
+                frozen_us.map_or(Value::Null, |us| Value::TimestampTz(*us)),
             ];
             for (at, value) in row.iter().enumerate() {
                 builder.push_value(at, value)?;
