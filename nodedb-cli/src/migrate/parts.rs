@@ -9,6 +9,21 @@ use crate::sql_file::Statement;
 use crate::words::{Words, bare};
 
 const SET_CONFIG: &[&str] = &["SELECT set_config (", "SELECT pg_catalog . set_config ("];
+/// The phrases with which a body changes a setting that decides what later statements mean.
+const CHANGES: [&str; 7] = [
+    "set_config",
+    "set search_path",
+    "set schema",
+    "set role",
+    "set session",
+    "set time zone",
+    "set timezone",
+];
+/// The name and the body of each routine that a user has created.
+pub const ROUTINES: &str = "SELECT proname, prosrc FROM pg_catalog.pg_proc WHERE oid >= 1048576";
+const CALLING: &[&str] = &[
+    "CALL", "DO", "SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "MERGE",
+];
 
 /// Whether a statement only changes a setting of the session to a constant, so that a later run can repeat it.
 pub fn is_setting(statement: &Statement<'_>) -> bool {
@@ -32,12 +47,27 @@ fn is_local(statement: &Statement<'_>) -> bool {
 
 /// Whether a statement has these words in a row, also within a string such as the body of `DO`.
 fn mentions(statement: &Statement<'_>, phrase: &str) -> bool {
+    has_phrase(statement.sql, phrase)
+}
+
+fn has_phrase(text: &str, phrase: &str) -> bool {
     let spaced = |text: &str| {
         let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
         let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
         format!(" {} ", words.join(" ").to_ascii_lowercase())
     };
-    spaced(statement.sql).contains(&spaced(phrase))
+    spaced(text).contains(&spaced(phrase))
+}
+
+/// Returns the names of the routines that change a setting, also through others. `all` has the rows of [`ROUTINES`].
+pub fn setters<'a>(mut all: Vec<(&'a str, &'a str)>) -> Vec<&'a str> {
+    let (mut phrases, mut next) = (Vec::from(CHANGES), 0);
+    while let Some(phrase) = phrases.get(next).copied() {
+        let found = all.extract_if(.., |(_, body)| has_phrase(body, phrase));
+        phrases.extend(found.map(|(name, _)| name));
+        next += 1;
+    }
+    phrases.split_off(CHANGES.len())
 }
 
 /// The name of the temporary table, view or sequence that a statement creates.
@@ -55,7 +85,13 @@ fn temporary(statement: &Statement<'_>) -> Option<String> {
 }
 
 /// Fails if the statements after the first `done` would not do what they do in one session and in the file's transactions.
-pub fn check(file: &str, statements: &[Statement<'_>], done: usize) -> Result<()> {
+/// `setters` are the routines that change a setting.
+pub fn check(
+    file: &str,
+    statements: &[Statement<'_>],
+    done: usize,
+    setters: &[&str],
+) -> Result<()> {
     let (applied, pending) = statements.split_at(done);
     let mut local = None;
     for own in pending {
@@ -80,7 +116,7 @@ pub fn check(file: &str, statements: &[Statement<'_>], done: usize) -> Result<()
             );
         }
     }
-    if let Some((next, line)) = pending.first().zip(lost_state(applied, pending)) {
+    if let Some((next, line)) = pending.first().zip(lost_state(applied, pending, setters)) {
         bail!(
             "{file}:{line}: the setting or temporary table of this statement has ended with the last run\n  \
              move the statements from line {} on to a new file, with what they need",
@@ -91,16 +127,11 @@ pub fn check(file: &str, statements: &[Statement<'_>], done: usize) -> Result<()
 }
 
 /// The line of an applied statement whose effect on the session a new run cannot repeat, but may need.
-fn lost_state(applied: &[Statement<'_>], pending: &[Statement<'_>]) -> Option<usize> {
-    let changes = [
-        "set_config",
-        "set search_path",
-        "set schema",
-        "set role",
-        "set session",
-        "set time zone",
-        "set timezone",
-    ];
+fn lost_state(
+    applied: &[Statement<'_>],
+    pending: &[Statement<'_>],
+    setters: &[&str],
+) -> Option<usize> {
     let (mut has_savepoint, mut may_be_undone) = (false, None);
     for own in applied {
         has_savepoint |= own.starts_with(&["SAVEPOINT"]);
@@ -110,7 +141,8 @@ fn lost_state(applied: &[Statement<'_>], pending: &[Statement<'_>]) -> Option<us
         if is_setting(own) || is_local(own) {
             may_be_undone = has_savepoint.then_some(own.line);
         } else if own.starts_with(&["DO", "SELECT"])
-            && changes.iter().any(|phrase| mentions(own, phrase))
+            && CHANGES.iter().any(|phrase| mentions(own, phrase))
+            || own.starts_with(CALLING) && setters.iter().any(|name| mentions(own, name))
         {
             return Some(own.line);
         }
@@ -130,7 +162,15 @@ mod tests {
 
     #[test]
     fn a_division_changes_no_statement() {
+        let setters = setters(vec![
+            ("outer", "CALL s.enter()"),
+            ("enter", "BEGIN SET search_path = s; END"),
+            ("plain", "SELECT 1"),
+        ]);
         for (text, done, is_accepted) in [
+            ("CALL outer(); COMMIT; TABLE t", 0, true),
+            ("CALL outer(); COMMIT; TABLE t", 2, false),
+            ("CALL plain(); COMMIT; TABLE t", 2, true),
             ("BEGIN; COMMIT\nDELETE FROM t", 0, false),
             ("BEGIN; END WORK AND NO CHAIN", 0, true),
             ("SET LOCAL search_path = s; VACUUM; DELETE FROM t", 0, false),
@@ -158,7 +198,8 @@ mod tests {
             ("SELECT 1 INTO TEMP t; END; CREATE TEMP TABLE t ()", 2, true),
         ] {
             let (statements, _) = crate::sql_file::statements(text).unwrap();
-            assert_eq!(check("f", &statements, done).is_ok(), is_accepted, "{text}");
+            let checked = check("f", &statements, done, &setters);
+            assert_eq!(checked.is_ok(), is_accepted, "{text}");
         }
     }
 }

@@ -129,7 +129,13 @@ impl Runner<'_> {
             self.as_backfill(own)?;
         }
         ask(self.client, "DISCARD TEMP").await?;
-        parts::check(&self.file.name, self.statements, done)?;
+        let routines = match done {
+            0 => Vec::new(),
+            _ => ask(self.client, parts::ROUTINES).await?,
+        };
+        let bodies = routines.iter().map(|row| (row.text(0), row.text(1)));
+        let setters = parts::setters(bodies.collect());
+        parts::check(&self.file.name, self.statements, done, &setters)?;
         self.restore_settings(done).await?;
         loop {
             let (end, outcome) = match self.statements.get(done) {

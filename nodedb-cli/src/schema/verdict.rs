@@ -250,6 +250,16 @@ impl Verdict {
             Sequence | ConsumerGroup => Verdict::losing("the position", name, None),
             Identity => Verdict::losing("the next number", parent, None),
             Versioning => Verdict::losing("the history", parent, None),
+            // The files need not have them, and a webhook that is created again would then lack them.
+            Webhook
+                if wanted.get(&item.key).is_some()
+                    && ["URL", "SECRET"].iter().any(|what| {
+                        current.property(what, &item.key).is_some()
+                            && wanted.property(what, &item.key).is_none()
+                    }) =>
+            {
+                Verdict::losing("the unread events and the hidden secrets", name, None)
+            }
             Stream | Webhook => Verdict::losing("the unread events", name, None),
             Publication => Verdict::losing("the changes for subscribers", name, None),
             Trigger if is_async(item) => {

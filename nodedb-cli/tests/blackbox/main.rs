@@ -50,6 +50,7 @@ mod memory;
 mod monitoring;
 mod parquet_limits;
 mod peers;
+mod pending_work;
 mod released;
 mod replies;
 mod resp;

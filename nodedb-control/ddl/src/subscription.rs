@@ -10,6 +10,7 @@ use nodedb_sql::statement::subscription::{Action, SubscribedTable, SubscriptionS
 use nodedb_sql::stored::stored_expression;
 use nodedb_sync::PULL_TABLES_MAX;
 use nodedb_transaction::execute::nested::RunAs;
+use nodedb_transaction::persist::sync;
 use nodedb_types::properties::{Connection, Subscribed};
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
@@ -78,11 +79,11 @@ pub async fn run(
             return Err(Failure::unsupported(what));
         }
     };
-    let mut done = Vec::new();
+    let (mut done, mut dropped) = (Vec::new(), None);
     while let Some(table) = next_table(&done) {
         let mut changed = Collection::clone(&*ddl.table(&table, |_| Ok(()), stop).await?);
         match (&statement.action, &mut changed.properties.subscribed) {
-            (Action::Drop { .. }, own) => *own = None,
+            (Action::Drop { .. }, own) => dropped = own.take(),
             (Action::Enable(is_enabled), Some(own)) => own.is_enabled = *is_enabled,
             (_, Some(own)) if let Some(connection) = &connection => {
                 own.connection = connection.clone()
@@ -92,7 +93,23 @@ pub async fn run(
         ddl.replace(changed).await?;
         done.push(table);
     }
+    if let Some(own) = dropped.filter(|own| own.is_enabled) {
+        refuse_unsent(ddl, &own).await?;
+    }
     Ok(Outcome::Done)
+}
+
+/// Fails with 55000 if a subscription has changes to send. Its tables must be locked.
+async fn refuse_unsent(ddl: &DdlContext, own: &Subscribed) -> Result<()> {
+    let worker = ddl.worker();
+    let snapshot = worker.slot.acquire();
+    let statement = worker.system_statement(snapshot.snapshot());
+    if sync::pending(worker, &statement, own.id).await? == 0 {
+        return Ok(());
+    }
+    let message = format!("subscription \"{}\" has unsent changes", own.name);
+    let hint = "Wait until pending is 0 in ndb_subscriptions. To discard them, disable the subscription first.";
+    Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(hint))
 }
 
 async fn lock_name(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> {

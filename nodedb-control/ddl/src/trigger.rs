@@ -5,11 +5,14 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::runtime::until;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::trigger::{Action, Definition, Switch, TriggerStatement};
+use nodedb_transaction::catalog::consumer::find;
 use nodedb_transaction::catalog::dependency::{Address, Part};
 use nodedb_transaction::catalog::trigger::{names_column, renamed_condition};
 use nodedb_transaction::catalog::type_use;
+use nodedb_transaction::persist::changed::newest_commits;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::schema::View;
 use nodedb_types::trigger::{Event, State, Timing, Trigger, Triggers};
@@ -22,6 +25,9 @@ use super::object::view::{self, Altering};
 use super::object::{new_id, routine};
 use super::stop::Stop;
 use super::table::alter::revalidate_bodies;
+
+/// How long a type change waits for an async trigger. The trigger may itself be waiting for the table.
+const EVENTS_WAIT_NS: u64 = 10_000_000_000;
 
 /// A locked table or view.
 struct Subject {
@@ -591,6 +597,41 @@ pub(super) fn refuse_new_type(table: &Collection, at: usize) -> Result<()> {
     let message = "cannot alter type of a column used in a trigger definition";
     let detail = format!("{trigger} depends on column \"{}\"", table.columns[at].name);
     Err(Failure::new(SqlState::FeatureNotSupported, message).with_detail(detail))
+}
+
+/// Waits until the async triggers of a locked table have read all its events, or fails with 55000. A type change needs that,
+/// because waiting events are cast without its `USING`.
+pub(super) async fn wait_for_events(
+    ddl: &DdlContext,
+    table: &Collection,
+    stop: &mut Stop,
+) -> Result<()> {
+    let worker = ddl.worker();
+    let (runtime, committed) = (&*worker.runtime, worker.catalog.load());
+    let triggers = table.triggers.iter().filter(|own| own.is_async);
+    for trigger in triggers.filter_map(|own| find(&committed, own.id)) {
+        let status = worker.node.sessions.consumers.of(trigger.id);
+        let (now, progress) = (worker.node.clock.next(), status.progress());
+        if progress.is_paused
+            && !table.is_partitioned()
+            && let Ok(newest) = newest_commits(worker, &[table.id], now).await
+            && newest.iter().all(|at| *at < progress.position.commit_ts)
+        {
+            continue;
+        }
+        let due_ns = Some(runtime.now_ns() + EVENTS_WAIT_NS);
+        let waited = until(runtime, due_ns, status.wait_for(now, 0));
+        if !matches!(stop.unless(waited).await?, Some(Ok(()))) {
+            let message = format!(
+                "cannot convert a column with USING while events wait for trigger {}",
+                trigger.name
+            );
+            let hint = "Resume the trigger if it is paused, and run WAIT FOR CONSUMER first.";
+            let failure = Failure::new(SqlState::ObjectNotInPrerequisiteState, message);
+            return Err(failure.with_hint(hint));
+        }
+    }
+    Ok(())
 }
 
 /// Renames a column in the `WHEN` conditions of a table's triggers.

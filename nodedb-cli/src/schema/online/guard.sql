@@ -25,6 +25,12 @@ WHERE class <> 'pg_type'::regclass AND (class, id) NOT IN (
     UNION ALL SELECT classid, objid FROM pg_depend WHERE deptype = 'i' AND refclassid = 'pg_constraint'::regclass AND objid IN (SELECT inhrelid FROM pg_inherits)
     UNION ALL SELECT 'pg_constraint'::regclass::oid, oid FROM pg_constraint WHERE coninhcount > 0 OR conparentid <> 0);
 
+-- The lock of the table does not stop GRANT or REVOKE on a view. Setting a view's comment again locks its definition.
+DECLARE locking text; BEGIN FOR locking IN
+    SELECT format('COMMENT ON %s %s IS %L', CASE relkind WHEN 'm' THEN 'MATERIALIZED VIEW' ELSE 'VIEW' END, oid::regclass, obj_description(oid, 'pg_class'))
+    FROM pg_class WHERE oid = ANY (ids) AND relkind IN ('v', 'm') AND relpersistence <> 't' AND pg_has_role(relowner, 'USAGE') ORDER BY oid
+LOOP EXECUTE locking; END LOOP; END;
+
 WITH columns AS (SELECT * FROM pg_attribute WHERE attrelid = ANY (tables) AND attnum > 0 AND NOT attisdropped),
 facts (id, what, body) AS (
     SELECT attrelid, 'the order of the columns', string_agg(quote_ident(attname), ',' ORDER BY attnum) FROM (

@@ -650,6 +650,14 @@ async fn set_type(
     embedding::refuse_new_type(ddl, collection, at)?;
     super::sync::refuse_subscribed(collection, "changing the type of a column of")?;
     super::partition::refuse_key_column(ddl, collection, at, "alter")?;
+    let is_plain_cast = |using: &Expr| {
+        matches!(using, Expr::Cast { expr, data_type, .. } if data_type == to
+            && matches!(&**expr, Expr::Identifier(own)
+                if name::fold(own).is_ok_and(|own| own == collection.columns[at].name)))
+    };
+    if using.as_ref().is_some_and(|own| !is_plain_cast(own)) {
+        Box::pin(crate::trigger::wait_for_events(ddl, collection, stop)).await?;
+    }
     let declared = create::declared(to, &ddl.catalog())?;
     let to = declared.data_type;
     let mut changed = Collection::clone(collection);

@@ -15,12 +15,12 @@ use nodedb_bridge::plan::{
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::row::{self, RowView};
-use nodedb_types::{DataType, Result, ShardId, Value, key};
+use nodedb_types::{CollectionId, DataType, Result, ShardId, Value, key};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{parts, store};
-use crate::catalog::sync::{COLUMNS, shard_of};
+use crate::catalog::sync::{COLUMNS, Kind, shard_of};
 use crate::catalog::system::{self, SYNC};
 use crate::node::Worker;
 
@@ -252,6 +252,23 @@ pub async fn scan(
         entries.into_iter().try_for_each(&mut each)?;
     }
     Ok(())
+}
+
+/// Counts the local changes of a subscription that its server has not confirmed.
+pub async fn pending(worker: &Worker, statement: &Arc<Statement>, id: CollectionId) -> Result<i64> {
+    let mut pending = 0;
+    // The records of pending changes begin with `c`.
+    for prefix in [
+        Kind::Outbox.key(worker.database(), id, &[]),
+        Kind::Record.key(worker.database(), id, b"c"),
+    ] {
+        let count = |_| {
+            pending += 1;
+            Ok(())
+        };
+        scan(worker, statement, (&prefix, Data::Without), count).await?;
+    }
+    Ok(pending)
 }
 
 /// The number of columns that a read returns before the row's version.

@@ -138,18 +138,7 @@ pub(crate) async fn subscriptions(listing: &Listing<'_>) -> Result<Rows> {
             .push(table.name.wanted());
     }
     for (id, (own, mut tables)) in all {
-        let mut pending = 0;
-        // The records of pending changes begin with `c`.
-        for prefix in [
-            Kind::Outbox.key(worker.database(), id, &[]),
-            Kind::Record.key(worker.database(), id, b"c"),
-        ] {
-            let count = |_| {
-                pending += 1;
-                Ok(())
-            };
-            sync::scan(worker, &listing.statement, (&prefix, Data::Without), count).await?;
-        }
+        let pending = sync::pending(worker, &listing.statement, id).await?;
         let (endpoint, status) = (
             Endpoint::parse(&own.connection)?,
             worker.node.sync.subscriptions().get(&id).cloned(),
