@@ -136,7 +136,7 @@ impl Listening {
     /// Returns a URL with which this process logs in as the superuser over PostgreSQL's protocol.
     pub fn postgres_url(&self) -> String {
         let (_, pass) = self.node.own_url().rsplit_once('=').unwrap_or_default();
-        format!("postgres://token:{pass}@{}/nodedb", self.addresses().pg)
+        format!("ndb://token:{pass}@{}/nodedb", self.addresses().pg)
     }
 
     /// Stops the node, which ends its sessions and closes its files.

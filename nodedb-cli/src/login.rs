@@ -24,6 +24,21 @@ use crate::{URL, guard, not_connected};
 /// The environment variable with an access token.
 const TOKEN: &str = "NODEDB_TOKEN";
 
+/// The parameters of libpq that protect a connection, and the variables that have their defaults.
+const PROTECTIONS: [(&str, &str); 11] = [
+    ("channel_binding", "PGCHANNELBINDING"),
+    ("gssencmode", "PGGSSENCMODE"),
+    ("require_auth", "PGREQUIREAUTH"),
+    ("requirepeer", "PGREQUIREPEER"),
+    ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
+    ("sslcert", "PGSSLCERT"),
+    ("sslcrl", "PGSSLCRL"),
+    ("sslcrldir", "PGSSLCRLDIR"),
+    ("sslkey", "PGSSLKEY"),
+    ("sslmode", "PGSSLMODE"),
+    ("sslrootcert", "PGSSLROOTCERT"),
+];
+
 /// Returns the URL of `--url`, or else that of the environment.
 pub fn chosen_url(option: Option<&str>) -> Option<String> {
     option
@@ -230,12 +245,42 @@ async fn start_postgres(
     Ok(client)
 }
 
+/// Gives an address in one of libpq's forms a default for a parameter. Of two values, the parser takes the later one.
+fn with_default(url: &str, name: &str, value: &str) -> Option<String> {
+    if url.starts_with("postgres://") || url.starts_with("postgresql://") {
+        let (place, parameters) = url.split_once('?').unwrap_or((url, ""));
+        let value = String::from_iter(value.bytes().map(|byte| format!("%{byte:02X}")));
+        return Some(format!("{place}?{name}={value}&{parameters}"));
+    }
+    let first = url.split_once('=')?.0.trim();
+    let value = value.replace('\\', "\\\\").replace('\'', "\\'");
+    (first.bytes().all(|c| c.is_ascii_lowercase() || c == b'_'))
+        .then(|| format!("{name}='{value}' {url}"))
+}
+
+/// Parses a URL. One of libpq takes the [`PROTECTIONS`] that it lacks from the environment. The schemes `ndb` and `ndbs`
+/// say themselves how a connection is protected.
+fn parse(url: &str) -> Result<Url, Failure> {
+    let (mut whole, mut used) = (url.to_owned(), Vec::new());
+    for (name, variable) in PROTECTIONS {
+        let value = std::env::var(variable).ok().filter(|own| !own.is_empty());
+        if let Some(longer) = value.and_then(|value| with_default(&whole, name, &value)) {
+            whole = longer;
+            used.push(variable);
+        }
+    }
+    Url::parse(&whole).map_err(|failure| match used[..] {
+        [] => failure,
+        _ => failure.with_hint(format!("Check the URL and {}.", used.join(", "))),
+    })
+}
+
 /// Calls `open` with the URL and the credentials that are known. On a terminal it asks for a password that is missing.
 async fn with_credentials<T>(
     url: &str,
     open: impl AsyncFn(&Url) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let url = Url::parse(url)?;
+    let url = parse(url)?;
     if !url.secret().is_empty() {
         return open(&url).await;
     }

@@ -154,12 +154,8 @@ async fn dump_all(node: &Listening, output: &Path, undumped: &mut Vec<String>) -
         let unlimited = format!("ALTER ROLE {role} SET {timeout} = 0");
         node.client().execute(&unlimited, &[]).await?;
     }
-    let url = |database: &str| {
-        format!(
-            "postgres://{role}:{password}@{}/{database}",
-            node.addresses().pg
-        )
-    };
+    let url =
+        |database: &str| format!("ndb://{role}:{password}@{}/{database}", node.addresses().pg);
     let list = "SELECT datname FROM pg_catalog.pg_database ORDER BY 1";
     let databases = dump::ask(&crate::login::connect_postgres(&url("nodedb")).await?, list).await?;
     for name in databases

@@ -90,7 +90,7 @@ async fn the_url_and_the_environment_say_how_the_source_is_verified() {
             "import",
             &url,
             "--url",
-            &format!("postgres://nodedb@{}/nodedb", target.pg),
+            &format!("ndb://nodedb@{}/nodedb", target.pg),
         ]);
         command
             .current_dir(folder.path())
@@ -101,6 +101,39 @@ async fn the_url_and_the_environment_say_how_the_source_is_verified() {
         assert!(
             done.status.success() == problem.is_empty() && said.contains(problem),
             "{url}: {said}"
+        );
+    }
+}
+
+#[test]
+fn the_environment_says_how_the_server_of_a_command_is_verified() {
+    let folder = Folder::new("url-tls");
+    let server = crate::users::start(&folder);
+    let port = server.pg.port();
+    let url = format!("postgres://nodedb@127.0.0.1:{port}/nodedb");
+    let verified = ("PGSSLMODE", "verify-full");
+    for (url, variable, connects) in [
+        (url.clone(), ("PGSSLMODE", ""), true),
+        (url.clone(), verified, false),
+        (url.clone(), ("PGSSLROOTCERT", "absent.crt"), false),
+        (url.clone(), ("PGCHANNELBINDING", "require"), false),
+        (format!("{url}?sslmode=disable"), verified, true),
+        (format!("host=127.0.0.1 port={port}"), verified, false),
+        (
+            format!("host=127.0.0.1 port={port} sslmode=disable"),
+            verified,
+            true,
+        ),
+        (format!("ndb://127.0.0.1:{port}"), verified, true),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ndb"));
+        command.args(["dump", "--url", &url]).envs([variable]);
+        let done = command.output().expect("it runs");
+        let said = text(&done.stderr);
+        assert_eq!(
+            done.status.success(),
+            connects,
+            "{url} {variable:?}: {said}"
         );
     }
 }
