@@ -53,6 +53,8 @@ pub(super) struct Inner {
     pub model_calls: Cell<super::routine::model_calls::Calls>,
     pub returned_types: super::routine::ReturnedTypes,
     pub trusted_writes: super::routine::trusted_writes::Answers,
+    /// See [`Session::mark_separate_commit`]. Cleared when a call has committed it.
+    pub commit_mark: RefCell<Option<(nodedb_bridge::plan::RowWrite, usize)>>,
 }
 
 struct RoutineLevel {

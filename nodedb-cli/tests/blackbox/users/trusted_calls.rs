@@ -151,10 +151,36 @@ async fn no_rest_request_undoes_a_call() {
             "{reply:?}"
         );
     }
+    let strict = "Prefer: tx=rollback, handling=strict\r\n";
+    let reply = post("notes", strict, r#"{"id": 10}"#).await;
+    assert!(
+        reply.status == 400 && reply.body.contains("PGRST122"),
+        "{reply:?}"
+    );
     let reply = post("notes", rollback, r#"{"id": 9}"#).await;
     assert!(
         reply.status == 201 && !reply.head.contains("tx="),
         "{reply:?}"
     );
     assert_eq!(outcome(&owner, "SELECT max(id) FROM notes").await, "9");
+}
+
+#[tokio::test]
+async fn no_idempotent_request_repeats_a_call() {
+    let folder = Folder::new("trusted-key");
+    let (server, owner, token) = start(&folder).await;
+    for (key, sql, statuses, failures) in [
+        ("a", "SELECT opens(1)", [200, 200], "1"),
+        ("b", "SELECT opens(1), opens(2)", [200, 200], "2"),
+        ("c", "SELECT 1 / opens(1)::int", [400, 409], "1"),
+        ("d", "SELECT 1 / 0", [400, 400], "0"),
+    ] {
+        let headers = format!("{JSON}Authorization: Bearer {token}\r\nIdempotency-Key: {key}\r\n");
+        let body = format!(r#"{{"sql": "{sql}"}}"#);
+        for status in statuses {
+            let reply = request(&server, "POST /v1/query", &headers, body.as_bytes()).await;
+            assert_eq!(reply.status, status, "{sql}: {reply:?}");
+        }
+        assert_eq!(counted(&owner).await, failures, "{sql}");
+    }
 }

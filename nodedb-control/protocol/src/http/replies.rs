@@ -8,6 +8,9 @@
 //! So the reply is stored if and only if the writes are committed, even after a crash. A failed request stores nothing,
 //! and runs again when it is repeated. [`ReplyCleanup`] deletes old replies.
 //!
+//! The trusted call of a restricted session commits by itself, before step 3. It commits a second row, the key's *mark*. A
+//! request that finds a mark without a reply is refused, because it would repeat the call.
+//!
 //! A reply that does not fit the budget of its client or the quota of its database fails the request.
 //! No reply is deleted early to make room.
 
@@ -156,6 +159,9 @@ async fn run(
         body.text = reply;
         return Ok(());
     }
+    if session.principal().is_restricted() {
+        guard_calls(session, key).await?;
+    }
     write(session, query, body, at).await?;
     if body.text.len() > REPLY_BYTES_MAX {
         return Err(too_long(REPLY_BYTES_MAX).into());
@@ -173,6 +179,28 @@ async fn run(
     let row = store::row_replace(system::REPLIES, &row)?;
     session.write_system(system::REPLIES, vec![row]).await?;
     Ok(session.commit_block().await?)
+}
+
+/// Fails with 55000 if the key has a mark. Otherwise has the session write one with the first call that commits by itself.
+async fn guard_calls(session: &Session, key: &Key) -> Result<(), Refusal> {
+    // No other name begins with this character.
+    let name = format!("\r{}", system::text(&key.name)?);
+    let (bytes, mut mark) = (name.len(), key.row(session, Value::Null));
+    mark[0] = Value::Text(name);
+    let worker = session.worker();
+    if let Some(stored) = store::get(worker, system::REPLIES, &mark[0]).await?
+        && system::integer(&stored[CREATED])? >= oldest_ms(worker, key.kept)
+    {
+        let message =
+            "a request with this Idempotency-Key has failed after a routine had committed";
+        let failure = Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+            .with_hint("Check what the routine has done. Use a new key to call it again.");
+        let mut refusal = Refusal::from(failure);
+        refusal.status = Some(StatusCode::CONFLICT);
+        return Err(refusal);
+    }
+    session.mark_separate_commit(store::row_put(system::REPLIES, &mark)?, bytes);
+    Ok(())
 }
 
 /// Begins the transaction with the key's row. Waits for another that has it.

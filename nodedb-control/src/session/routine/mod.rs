@@ -34,13 +34,16 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::account::Charge;
+use nodedb_bridge::plan::RowWrite;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::routine::{CallOrigin, Declared, Internal, Language, Routine};
 use nodedb_query::restricted::RESPONSE_SETTINGS;
 use nodedb_query::settings::Settings;
+use nodedb_transaction::catalog::system::REPLIES;
 use nodedb_transaction::node::activity::Protocol;
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::transaction::Command;
+use nodedb_transaction::transaction::payments::pay_for_new_row;
 use nodedb_transaction::transaction::routine_calls::{Invocation, Returned, UncheckedRows};
 use nodedb_types::datatype::Pin;
 use nodedb_types::datatype::table::refcursor::REFCURSOR;
@@ -102,12 +105,31 @@ impl Session {
                 return Err(trusted_writes::after_writes(routine));
             }
             let separate = Separate::begin(self);
+            separate.session.write_commit_mark(deadline).await?;
             let returned = separate.session.invoke(call, deadline, None, may_commit);
             let returned = returned.await?;
             // The deferred checks must not read as a stable routine around this call does.
             let _nested = separate.session.enter_routine(deadline, None)?;
-            separate.commit(deadline).await.map(|()| returned)
+            separate.commit(deadline).await?;
+            self.inner.commit_mark.take();
+            Ok(returned)
         })
+    }
+
+    /// Has the first call that commits by itself also write `row` to `sys.replies`. The row has `bytes` of data.
+    pub fn mark_separate_commit(&self, row: RowWrite, bytes: usize) {
+        self.inner.commit_mark.replace(Some((row, bytes)));
+    }
+
+    async fn write_commit_mark(&self, deadline: &Deadline) -> Result<()> {
+        let Some((row, bytes)) = self.inner.commit_mark.borrow().clone() else {
+            return Ok(());
+        };
+        let _nested = self.enter_routine(deadline, None)?;
+        let context = self.statement_context([].into(), deadline);
+        pay_for_new_row(&context, REPLIES, bytes).await?;
+        drop(context);
+        self.write_system(REPLIES, vec![row]).await.map(drop)
     }
 
     /// Like [`Session::invoke`]. `written` are the rows of the calling statement that can still be refused.

@@ -28,7 +28,7 @@ pub(super) struct Preferences {
 }
 
 impl Preferences {
-    /// The preference `tx` is ignored unless the server `allows_rollback`.
+    /// Unless the server `allows_rollback`, `tx=rollback` is invalid and `tx=commit` is ignored.
     pub(super) fn read(headers: &HeaderMap, allows_rollback: bool) -> Preferences {
         let mut all = Preferences::default();
         let items = header_list::items(headers, HeaderName::from_static("prefer"));
@@ -42,7 +42,11 @@ impl Preferences {
                 is_valid.then(|| (*name, value.to_owned()))
             });
             match known {
-                Some(("tx", _)) if !allows_rollback => {}
+                Some(("tx", value)) if !allows_rollback => {
+                    if value == "rollback" {
+                        all.invalid.push(item.to_owned());
+                    }
+                }
                 Some(known) => all.valid.push(known),
                 None => all.invalid.push(item.to_owned()),
             }
