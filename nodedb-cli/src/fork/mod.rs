@@ -3,6 +3,7 @@
 //! Each action is one statement. Standard output gets only a URL or the list, for scripts. Other tools work on a
 //! [`temporary`] fork, and those that change a schema share the reports of a [`rehearsal`].
 
+mod port_owners;
 pub mod rehearsal;
 pub mod temporary;
 

@@ -5,7 +5,8 @@
 //! 3. The fork is dropped when the work ends, also after a failure, SIGINT or SIGTERM.
 //!
 //! The tools write to a fork without asking. Behind a tunnel, in a cluster or after an expiry, its port may belong to another
-//! server. So a new connection counts only if the server there has the fork's name.
+//! server. So a new connection counts only if the server there has the fork's name. The login comes before that answer, so
+//! [`PortOwners`] are checked first.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use nodedb_client::{Failure, Row, SqlState, Url, Value};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_postgres::Client;
 
+use super::port_owners::PortOwners;
 use super::{Action, Created};
 use crate::dump::ask;
 use crate::exit::Exit;
@@ -33,6 +35,7 @@ pub struct Temporary {
     name: String,
     /// The fork's address, with the login that its source has accepted.
     pub url: Url,
+    owners: PortOwners,
 }
 
 /// Forks the server at `source`, runs `work` on the fork, and drops it. The fork's name begins with `purpose`.
@@ -117,7 +120,7 @@ async fn renew(source: &Url, name: &str) -> ! {
 }
 
 /// Whether a host means the machine on which it is used.
-fn is_local(host: &str) -> bool {
+pub(super) fn is_local(host: &str) -> bool {
     let address = host.parse::<IpAddr>();
     host.starts_with('/')
         || host == "localhost"
@@ -146,8 +149,8 @@ impl Temporary {
     async fn find(source: &Url, name: &str, created: &Created) -> Result<Temporary> {
         let mut problem = format!("cannot reach the fork at {}", created.url);
         for url in candidates(source, &Url::parse(&created.url)?) {
-            let name = name.to_owned();
-            let fork = Temporary { name, url };
+            let (name, owners) = (name.to_owned(), PortOwners::of(source));
+            let fork = Temporary { name, url, owners };
             // reason: a firewall that drops packets does not refuse the connection.
             let connected = tokio::time::timeout(CONNECT_TIMEOUT, fork.connect(false)).await;
             let reason = match connected {
@@ -178,6 +181,7 @@ impl Temporary {
 
     /// Connects over PostgreSQL's protocol, as [`login::connect_guarded`] does.
     pub async fn connect(&self, prints_notices: bool) -> Result<Client> {
+        (self.owners.check(&self.url)).map_err(|failure| explained(&failure))?;
         let client = login::connect_guarded(&self.url, prints_notices).await;
         let client = client.map_err(|failure| explained(&failure))?;
         let rows = ask(&client, OWN_NAME).await?;
@@ -187,6 +191,7 @@ impl Temporary {
 
     /// Connects over the native protocol, with the default settings as [`login::connect_as_user`] does.
     pub async fn connect_as_user(&self) -> Result<nodedb_client::Client, Failure> {
+        self.owners.check(&self.url)?;
         let client = nodedb_client::Client::connect_exclusive_to(&self.url).await?;
         let rows = client.sql(OWN_NAME, &[]).await?.collect().await?;
         self.check(match rows.first().map(Row::values) {

@@ -494,6 +494,36 @@ async fn a_revocation_reaches_a_fork() {
 }
 
 #[tokio::test]
+async fn a_revoked_privilege_ends_the_logins_of_a_fork() {
+    let (folder, ports) = (Folder::new("fork-privileges"), port_range());
+    let server = start(folder.path(), &ports, &[]);
+    let client = server.connect().await;
+    for name in ["reader", "member", "heir", "admin", "kept"] {
+        rows(&client, &format!("CREATE USER {name} PASSWORD 'pw'")).await;
+    }
+    let prepare = "CREATE TABLE t (id int); CREATE TABLE gone (id int); CREATE ROLE staff; CREATE ROLE team; \
+        GRANT SELECT ON t TO reader, team, kept; GRANT SELECT ON gone TO kept; \
+        GRANT staff TO member; GRANT team TO heir; ALTER ROLE admin SUPERUSER";
+    rows(&client, prepare).await;
+    let url = value(&client, "CREATE FORK f").await;
+    rows(&client, "DROP TABLE gone; GRANT INSERT ON t TO kept").await;
+    for (user, revocation) in [
+        ("reader", "REVOKE SELECT ON t FROM reader"),
+        ("member", "REVOKE staff FROM member"),
+        ("heir", "REVOKE SELECT ON t FROM team"),
+        ("admin", "ALTER ROLE admin NOSUPERUSER"),
+    ] {
+        let session = postgres(address_in(&url), user, "pw").await.expect(user);
+        rows(&client, revocation).await;
+        until_closed(&session).await;
+        assert!(!admits(&url, user, "pw").await, "{revocation}");
+    }
+    assert!(admits(&url, "kept", "pw").await);
+    rows(&client, "GRANT SELECT ON t TO reader").await;
+    until_admits(&url, "reader", "pw").await;
+}
+
+#[tokio::test]
 async fn revoked_superusers_cannot_log_in() {
     let folder = Folder::new("fork-revoked");
     let [data, archive] = ["data", "archive"].map(|name| folder.path().join(name));

@@ -234,6 +234,9 @@ impl NodeForks {
 
     /// Tells the processes which logins the source still accepts (F5).
     fn send_logins(&self, logins: &mut SourceLogins) {
+        if self.lock().forks.is_empty() {
+            return;
+        }
         let node = (self.lock().source.as_ref()).and_then(|source| source.node.upgrade());
         // A cluster node has no catalog until it hears of a commit.
         let Some(node) = node.filter(|node| node.catalogs.shared().version() > 0) else {

@@ -8,6 +8,7 @@
 
 mod credential;
 pub mod inherited;
+mod privileges;
 
 use std::sync::Arc;
 

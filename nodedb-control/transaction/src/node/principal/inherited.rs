@@ -3,6 +3,8 @@
 //! A login depends on some *facts*: that its role exists, that the role may log in, and on its password, token or provider.
 //! The source tells the fork all its present facts. The fork knows which facts it has inherited, so those that were made in
 //! the fork are not affected. A fact is named by a hash, which is no credential.
+//!
+//! A role's logins also end while the source has revoked one of its [`privileges`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +13,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use nodedb_types::role::{Right, Role};
 use nodedb_types::{DatabaseId, RoleId, Value, access_token};
 
-use super::Credential;
+use super::{Credential, privileges};
 use crate::catalog::object::{AuthProvider, Object};
 use crate::node::Node;
 
@@ -59,7 +61,9 @@ impl Fact<'_> {
 
 /// Returns the facts of all logins that a node's catalog has.
 pub fn facts_of(node: &Node) -> Expiries {
-    let mut all = Expiries::new();
+    let lasting = |name: String| (name, i64::MAX);
+    let shared = privileges::shared_facts(&node.catalogs.shared());
+    let mut all = Expiries::from_iter(shared.into_iter().map(lasting));
     for role in node.catalogs.shared().all_roles() {
         let until_us = role.valid_until.unwrap_or(i64::MAX);
         let login = role.has(Right::Login).then_some(Fact::Login(role.id));
@@ -69,6 +73,11 @@ pub fn facts_of(node: &Node) -> Expiries {
         all.insert(Fact::Role(role.id).name(), until_us);
     }
     for catalog in node.catalogs.snapshots() {
+        all.extend(
+            privileges::database_facts(&catalog)
+                .into_iter()
+                .map(lasting),
+        );
         let fact = |own| Fact::Provider(catalog.database_id(), own);
         all.extend((catalog.auth_providers()).map(|own| (fact(own).name(), i64::MAX)));
     }
@@ -86,8 +95,14 @@ impl Inherited {
     /// Takes over the `present` facts of the source, and ends the sessions that they no longer allow.
     pub fn update(node: &Node, inherited: &BTreeSet<String>, present: &Expiries) {
         let until = |name: &String| (name.clone(), present.get(name).map_or(i64::MIN, |us| *us));
-        let limits =
+        let mut limits =
             Expiries::from_iter(inherited.iter().map(until).filter(|own| own.1 < i64::MAX));
+        let revoked = privileges::revoked_roles(&node.catalogs.shared(), inherited, present);
+        limits.extend(
+            revoked
+                .into_iter()
+                .map(|id| (Fact::Role(id).name(), i64::MIN)),
+        );
         let (own, has_limits) = (&node.sessions.inherited, !limits.is_empty());
         *own.limits.write().unwrap_or_else(PoisonError::into_inner) = limits;
         own.has_limits.store(has_limits, Ordering::SeqCst);
