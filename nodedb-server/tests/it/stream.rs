@@ -397,3 +397,34 @@ fn the_time_advances_in_the_policies_of_a_pushed_stream() {
     });
     node.stop().expect("stops");
 }
+
+#[test]
+fn a_slow_reader_gets_no_backlog_under_a_replaced_function() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    block_on(async {
+        let client = connect(&node).await;
+        let function = "OR REPLACE FUNCTION is_open() RETURNS bool LANGUAGE sql STABLE AS";
+        let prepare = format!(
+            "CREATE TABLE t (id int PRIMARY KEY, s text); CREATE {function} 'SELECT true'; \
+            CREATE USER eve; GRANT SELECT ON t TO eve; ALTER TABLE t ENABLE ROW LEVEL SECURITY; \
+            CREATE POLICY p ON t USING (id = 0 OR is_open())"
+        );
+        run(&client, &prepare).await;
+        run(&client, "CREATE CHANGE STREAM s ON t").await;
+        // The events are far more than the buffers of a socket hold.
+        for tens in 0..30 {
+            let values = "repeat('f', 100000) FROM generate_series(1, 10) n";
+            let insert = format!("INSERT INTO t SELECT {tens} * 10 + n, {values}");
+            run(&client, &insert).await;
+        }
+        let token = rows(&client, "CREATE TOKEN pushed FOR eve VALID FOR '1 day'").await;
+        let header = format!("Authorization: Bearer {}\r\n", token[0][0]);
+        let mut events = Events::open(&node, "s", &header);
+        events.next();
+        run(&client, &format!("CREATE {function} 'SELECT false'")).await;
+        let is_refused = (1..300).any(|_| events.next().1.contains("\"42501\""));
+        assert!(is_refused, "all events were sent");
+    });
+    node.stop().expect("stops");
+}

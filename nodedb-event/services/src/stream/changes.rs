@@ -16,6 +16,7 @@ use nodedb_transaction::catalog::stream_history::ANY_STREAM;
 use nodedb_transaction::catalog::{Published, Snapshot};
 use nodedb_types::{ActorId, CommitTs, Failure, RelationName, Result, SqlState, Value, json};
 
+use super::policy_functions::PolicyFunctions;
 use super::reader::Found;
 use super::snapshot::{self, TableScan};
 
@@ -164,6 +165,7 @@ struct Input {
 pub struct Changes {
     catalog: Arc<Published>,
     pub(super) tables: Vec<Found>,
+    pub(super) functions: PolicyFunctions,
     /// The timestamp of the last commit that the read includes.
     pub(super) until: CommitTs,
     /// Either scans for a snapshot, or reads of events. Both are in the order of `tables`.
@@ -214,6 +216,7 @@ impl Changes {
         }
         Ok(Changes {
             catalog: session.worker().catalog.clone(),
+            functions: PolicyFunctions::of(&tables, &catalog)?,
             tables,
             until,
             scans,

@@ -7,7 +7,8 @@
 //! commits. `visibility` decides what a role sees. Other queries read a stream through the function `ndb_stream`.
 
 pub mod changes;
-pub mod reader;
+pub mod policy_functions;
+mod reader;
 mod snapshot;
 pub mod subscription;
 mod visibility;

@@ -26,7 +26,15 @@ use nodedb_types::schema::Stream;
 use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};
 
 use super::changes::Change;
+use super::policy_functions::PolicyFunctions;
 use super::visibility;
+
+/// The error that ends a read whose role may no longer see what it saw.
+pub(super) fn access_changed(stream: &str) -> Failure {
+    let message = format!("privileges or row policies for change stream \"{stream}\" have changed");
+    Failure::new(SqlState::InsufficientPrivilege, message)
+        .with_hint("Read the table again, then open the stream again.")
+}
 
 /// One table of a change stream that the session's role may read, as defined in one catalog snapshot.
 pub(super) struct Found {
@@ -85,10 +93,7 @@ impl Found {
             .find(|now| now.stream.id == self.stream.id)
             .ok_or_else(dropped)?;
         if now.who != self.who || now.policies() != self.policies() {
-            let message =
-                format!("privileges or row policies for change stream \"{name}\" have changed");
-            return Err(Failure::new(SqlState::InsufficientPrivilege, message)
-                .with_hint("Read the table again, then open the stream again."));
+            return Err(access_changed(name));
         }
         Ok(now)
     }
@@ -119,7 +124,7 @@ impl Found {
     }
 
     /// The row policies that restrict the role; `None` if it sees all rows.
-    fn policies(&self) -> Option<&[Policy]> {
+    pub fn policies(&self) -> Option<&[Policy]> {
         let policies = &self.table.policies;
         let is_guarded = policies.hold_for(&self.table.access, &self.who);
         is_guarded.then_some(&policies.all)
@@ -193,6 +198,7 @@ pub(super) struct Follower {
     session: Rc<Session>,
     /// The stream as it was when `rows` was opened.
     opened: Found,
+    functions: PolicyFunctions,
     since: Option<CommitTs>,
     rows: StreamRows,
     /// The version of the catalog that was checked last.
@@ -217,6 +223,7 @@ impl Follower {
         let catalog = session.worker().catalog.load();
         let opened = Found::all(&session, &catalog, name)?.remove(0);
         Ok(Follower {
+            functions: PolicyFunctions::of(std::slice::from_ref(&opened), &catalog)?,
             rows: opened.open(&session, since, true)?,
             session,
             opened,
@@ -249,6 +256,7 @@ impl Follower {
         let catalog = worker.catalog.load();
         let Some(events) = piece else {
             self.opened = self.check(&catalog)?;
+            self.functions = PolicyFunctions::of(std::slice::from_ref(&self.opened), &catalog)?;
             self.since = self.since.max(self.end.take());
             self.rows = self.opened.open(&self.session, self.since, true)?;
             self.current_until = newest;
@@ -262,6 +270,9 @@ impl Follower {
         }
         let mut events = events?;
         events.retain(|event| self.end.is_none_or(|end| event.commit_ts < end));
+        if !events.is_empty() {
+            (self.functions).check(&catalog, self.opened.stream.shown_name())?;
+        }
         Ok(Change::all(&self.opened, &catalog, events))
     }
 

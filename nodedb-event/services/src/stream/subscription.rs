@@ -82,7 +82,12 @@ impl Subscription {
         match &mut self.state {
             State::Following(follower) => return follower.next(timeout).await,
             State::Reading(changes) => match changes.next().await {
-                Some(piece) => events = piece?,
+                Some(piece) => {
+                    events = piece?;
+                    if !events.is_empty() {
+                        (changes.functions).check(&session.worker().catalog.load(), name)?;
+                    }
+                }
                 None => {
                     self.snapshot = None;
                     session.activity().note_transaction(None, false);
