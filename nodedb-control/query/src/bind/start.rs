@@ -4,7 +4,7 @@
 //! quadratic time and a deep stack.
 
 use nodedb_types::budget;
-use sqlparser::ast::{Expr, Spanned};
+use sqlparser::ast::{Expr, Function, Spanned};
 use sqlparser::tokenizer::Span;
 
 /// What a walk over a whole subtree of unknown size counts, in the units of [`budget`].
@@ -17,38 +17,61 @@ pub(super) trait Start {
 
 impl Start for Expr {
     fn start(&self) -> Span {
-        let mut first = self;
-        loop {
-            budget::tick();
-            first = match first {
-                Expr::BinaryOp { left, .. }
-                | Expr::AnyOp { left, .. }
-                | Expr::AllOp { left, .. }
-                | Expr::IsDistinctFrom(left, _)
-                | Expr::IsNotDistinctFrom(left, _)
-                | Expr::CompoundFieldAccess { root: left, .. }
-                | Expr::AtTimeZone {
-                    timestamp: left, ..
-                } => left,
-                Expr::Nested(expr)
-                | Expr::IsNull(expr)
-                | Expr::IsNotNull(expr)
-                | Expr::UnaryOp { expr, .. }
-                | Expr::Cast { expr, .. }
-                | Expr::Collate { expr, .. }
-                | Expr::Between { expr, .. }
-                | Expr::In { expr, .. }
-                | Expr::Like { expr, .. } => expr,
-                Expr::Function(call) => return call.name.span(),
-                Expr::Case { case_token, .. } => return case_token.0.span,
-                Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_) => {
-                    return first.span();
-                }
-                other => {
+        match first_part(self) {
+            Expr::Function(call) => match call.name.span() {
+                // The parser gives the name of `COLLATION FOR` no position.
+                at if at == Span::empty() && is_collation_for(call) => {
                     budget::spend(WALK_UNITS);
-                    return other.span();
+                    call.args.span()
                 }
-            };
+                at => at,
+            },
+            Expr::Case { case_token, .. } => case_token.0.span,
+            first @ (Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_)) => {
+                first.span()
+            }
+            other => {
+                budget::spend(WALK_UNITS);
+                other.span()
+            }
         }
+    }
+}
+
+fn is_collation_for(call: &Function) -> bool {
+    let name = call.name.0.last().and_then(|part| part.as_ident());
+    name.is_some_and(|name| name.value == "pg_collation_for")
+}
+
+/// Whether an expression begins with an array constructor without values. Such an expression has no start.
+pub(super) fn begins_with_empty_array(e: &Expr) -> bool {
+    matches!(first_part(e), Expr::Array(array) if array.elem.iter().all(begins_with_empty_array))
+}
+
+/// The leftmost operand of an expression.
+fn first_part(mut first: &Expr) -> &Expr {
+    loop {
+        budget::tick();
+        first = match first {
+            Expr::BinaryOp { left, .. }
+            | Expr::AnyOp { left, .. }
+            | Expr::AllOp { left, .. }
+            | Expr::IsDistinctFrom(left, _)
+            | Expr::IsNotDistinctFrom(left, _)
+            | Expr::CompoundFieldAccess { root: left, .. }
+            | Expr::AtTimeZone {
+                timestamp: left, ..
+            } => left,
+            Expr::Nested(expr)
+            | Expr::IsNull(expr)
+            | Expr::IsNotNull(expr)
+            | Expr::UnaryOp { expr, .. }
+            | Expr::Cast { expr, .. }
+            | Expr::Collate { expr, .. }
+            | Expr::Between { expr, .. }
+            | Expr::In { expr, .. }
+            | Expr::Like { expr, .. } => expr,
+            other => return other,
+        };
     }
 }

@@ -330,8 +330,11 @@ pub(super) fn call(
     );
     let arguments = if is_star { &[][..] } else { &list.args[..] };
     // They are bound here for their types, and again within `array_agg`.
-    let super::Written { values, given } =
-        binder.without_sets(|binder| binder.written_arguments(arguments, Binder::expr))?;
+    // Only the later binding is recorded, because the stored call of a built-in aggregate has no other one.
+    let recorded = binder.definition.take_resolutions();
+    let written = binder.without_sets(|binder| binder.written_arguments(arguments, Binder::expr));
+    binder.definition.restore_resolutions(recorded);
+    let super::Written { values, given } = written?;
     let Some((routine, actual)) = choose(binder, &call.name, routines, &given)? else {
         return Ok(None);
     };
@@ -369,13 +372,17 @@ fn choose(
             name: &name,
             types: &given.types,
         };
-        // A built-in aggregate that takes the arguments always wins, so that no user can take over its calls (S3).
         if name == "count"
             || Aggregate::named(&name).is_some_and(|own| (own.signature)(&typed).is_ok())
         {
-            return Ok(None);
+            // A stored definition names a user's aggregate with its schema, so no later one can take over a call (S3).
+            if binder.path_of_calls().is_of_definitions() {
+                return Ok(None);
+            }
+            candidates = super::operator::listed_candidates(binder, &name, false, given);
+        } else {
+            candidates.extend(built_in(&name, given));
         }
-        candidates.extend(built_in(&name, given));
     }
     for (rank, routine) in routines {
         candidates.extend(Candidate::of(

@@ -24,7 +24,7 @@ use sqlparser::tokenizer::Span;
 
 use super::overload::{self, Candidate, Given, Wanted};
 use super::{Written, built_in, cast};
-use crate::bind::start::Start;
+use crate::bind::start::{Start, begins_with_empty_array};
 use crate::bind::{
     Binder, declared, document, operator, operator_function, quantified, row_subquery, type_of,
 };
@@ -97,7 +97,11 @@ fn visible(binder: &Binder<'_>, used: Use<'_>) -> Result<Vec<(usize, Arc<Routine
         }
         return Ok(found);
     }
-    let is_resolved = |at: Span| at == Span::empty() || nodedb_sql::parse::is_copied(at.start);
+    // The server's own statements have no positions. Nor has `ARRAY[]`, which [`call`] refuses.
+    let is_resolved = |at: Span| {
+        at == Span::empty() && !begins_with_empty_array(used.operand)
+            || nodedb_sql::parse::is_copied(at.start)
+    };
     if is_stored || named.clone().next().is_none() || is_resolved(used.operand.start()) {
         return Ok(Vec::new());
     }
@@ -120,6 +124,16 @@ fn built_in_candidates(
     given: &Given,
 ) -> Result<Vec<Candidate>> {
     let (symbol, is_qualified) = (used.symbol()?, used.schema().is_some());
+    Ok(listed_candidates(binder, &symbol, is_qualified, given))
+}
+
+/// The overloads that PostgreSQL and the installed extensions have for the operator or the aggregate `symbol`.
+pub(super) fn listed_candidates(
+    binder: &Binder<'_>,
+    symbol: &str,
+    is_qualified: bool,
+    given: &Given,
+) -> Vec<Candidate> {
     let rank = binder
         .path_of_calls()
         .resolver(|_| true)
@@ -127,12 +141,13 @@ fn built_in_candidates(
     let installed = binder.context.catalog.extensions();
     let wanted = |(name, is_array): (&str, bool)| match Polymorphic::named(name) {
         Some(polymorphic) => Some(Wanted::Polymorphic(polymorphic)),
+        None if name == "any" => Some(Wanted::Any),
         None if name == "record" => Some(Wanted::Is(RECORD)),
         None if is_array => array_type(type_named(name)?).ok().map(Wanted::Is),
         None => type_named(name).map(Wanted::Is),
     };
-    let mut all = Vec::from_iter(built_in(&symbol, given).filter(|_| !is_qualified));
-    for (extension, operands) in built_in_operands(&symbol) {
+    let mut all = Vec::from_iter(built_in(symbol, given).filter(|_| !is_qualified));
+    for (extension, operands) in built_in_operands(symbol) {
         let is_there = extension.map_or(!is_qualified, |name| {
             installed.iter().any(|own| own.package.name == name)
         });
@@ -150,7 +165,7 @@ fn built_in_candidates(
         }
     }
     all.iter_mut().for_each(|own| own.rank = rank.unwrap_or(0));
-    Ok(all)
+    all
 }
 
 fn given(binder: &Binder<'_>, operands: &[&Expr]) -> Given {
@@ -233,6 +248,11 @@ pub(in crate::bind) fn call(
     found: &Routine,
     operands: Vec<Expr>,
 ) -> Result<Expr> {
+    // Without a position, nothing tells a user's text from a stored one, which must keep its built-in operator (S3).
+    if used.schema().is_none() && begins_with_empty_array(used.operand) {
+        let failure = Failure::unsupported("ARRAY[] as an operand of a user-defined operator");
+        return Err(failure.with_hint("Write the empty array as '{}'."));
+    }
     binder.note_called(found.id);
     binder.note_owner(&found.access, &found.name);
     super::inline::check_schema(binder, found)?;
@@ -356,6 +376,14 @@ pub(in crate::bind) fn same(
     }))
 }
 
+/// Whether `e` is only `ARRAY[]`, with casts. No operator is called for its elements.
+fn is_empty_array(mut e: &ast::Expr) -> bool {
+    while let ast::Expr::Nested(expr) | ast::Expr::Cast { expr, .. } = e {
+        e = expr;
+    }
+    matches!(e, ast::Expr::Array(array) if array.elem.is_empty())
+}
+
 /// Binds `left op ANY (array)` or `ALL` as a subquery over the elements, if a user-defined operator takes them.
 pub(in crate::bind) fn over_array(
     binder: &mut Binder<'_>,
@@ -363,6 +391,9 @@ pub(in crate::bind) fn over_array(
     (left, array): (&Expr, &Expr),
     is_any: bool,
 ) -> Result<Option<Expr>> {
+    if is_empty_array(used.operand) {
+        return Ok(None);
+    }
     let element = match type_of(array) {
         Some(DataType::Array(element)) => Expr::Shared(element.into()),
         Some(_) => return Ok(None),
