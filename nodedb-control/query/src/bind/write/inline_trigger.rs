@@ -140,7 +140,9 @@ pub(super) fn as_assignments(
     let table = &scan.collection;
     let context = binder.context;
     let is_before = |t: &&Trigger| {
-        t.timing == Timing::Before && t.is_per_row && is_fired(context, t, Event::Update, assigned)
+        t.timing == Timing::Before
+            && t.is_per_row
+            && is_fired(context, table, t, Event::Update, assigned)
     };
     let mut triggers = table
         .triggers

@@ -145,12 +145,20 @@ pub(super) fn fold(triggers: &Arc<Triggers>, given: &Given<'_>) -> Result<Arc<Tr
 /// Whether `trigger` fires on `event`. `assigned` lists the columns that the write updates.
 pub(super) fn is_fired(
     context: &BindContext<'_>,
+    table: &Collection,
     trigger: &Trigger,
     event: Event,
     assigned: &[usize],
 ) -> bool {
-    let is_named =
-        trigger.columns.is_empty() || trigger.columns.iter().any(|at| assigned.contains(at));
+    // A `BEFORE` row trigger can change the inputs of any generated column. As in PostgreSQL, a disabled one counts too.
+    let changes_rows = |own: &Arc<Trigger>| {
+        own.timing == Timing::Before && own.is_per_row && own.events.contains(&Event::Update)
+    };
+    let is_updated = |at: &usize| {
+        assigned.contains(at)
+            || table.columns[*at].is_generated && table.triggers.iter().any(changes_rows)
+    };
+    let is_named = trigger.columns.is_empty() || trigger.columns.iter().any(is_updated);
     let inputs = &context.session.inputs;
     let skipped = inputs.skipped_triggers.as_deref().unwrap_or_default();
     trigger.fires_in(inputs.is_replica, event)
@@ -179,7 +187,7 @@ pub(super) fn triggers(
     {
         for event in events
             .iter()
-            .filter(|event| is_fired(context, definition, **event, assigned))
+            .filter(|event| is_fired(context, table, definition, **event, assigned))
         {
             let function = trigger_function(binder.context, definition)?;
             binder.note_owner(&function.access, &function.name);
