@@ -115,7 +115,7 @@ class Run:
         words = len(expression.split("'")[1].split()) if is_score else 0
         return words, [(key, values[key]) for key in keys[:depth]]
 
-    def order(self, rows, end):
+    def order(self, rows, limit, offset):
         """An ORDER BY clause, the score as SQL, and the keys with their scores in that order."""
         draw = self.draw
         distance = lambda: f"embedding <-> '{[draw.randrange(6) for _ in range(3)]}'"
@@ -124,7 +124,7 @@ class Run:
             rows = sorted(rows, key=lambda row: (row["price"] is not None, -(row["price"] or 0), row["id"]))
             return "price DESC, id", "price", [(row["id"], row["price"]) for row in rows]
         rankings = [distance(), score()] + draw.choice([[], [], [distance()], [score()]])
-        weights, k, depth, named = [1.0] * len(rankings), 60, max(100, end), []
+        weights, k, depth, named = [1.0] * len(rankings), 60, max(100, limit + offset), []
         if draw.random() < 0.5:
             weights = [draw.choice([0.25, 0.7, 1.0, 3.0]) for _ in rankings]
             named.append(f"weights => ARRAY{weights}")
@@ -133,6 +133,8 @@ class Run:
             named.append(f"k => {k}")
         if draw.random() < 0.4:
             depth = draw.choice([1, 7, 30])
+            named.append(f"depth => {depth}")
+        elif offset and depth > 100:
             named.append(f"depth => {depth}")
         strength = draw.random() < 0.7
         if not strength:
@@ -147,7 +149,7 @@ class Run:
         where = " WHERE " + " AND ".join(sql for sql, _ in conditions) if conditions else ""
         rows = [row for row in visible.values() if all(test(row) for _, test in conditions)]
         limit, offset = draw.choice([1, 5, 10, 120]), draw.choice([0, 0, 3])
-        order, score, ordered = self.order(rows, limit + offset)
+        order, score, ordered = self.order(rows, limit, offset)
         page, tail = ordered[offset : offset + limit], f"FROM t{where} ORDER BY {order} LIMIT {limit} OFFSET {offset}"
 
         facets = [

@@ -109,6 +109,17 @@ pub static PAGE_END: Function = row(
 )
 .sees_null();
 
+/// The function that computes how many rows `rrf` takes from each ranking. Its arguments are those of [`PAGE_END`], and
+/// the call's `depth`. Scores depend on the depth, so it fails with 22023 if the offset would change it.
+pub static FUSION_DEPTH: Function = row(
+    "fusion_depth",
+    &[INT8, INT8, INT8, INT8],
+    DataType::Int8,
+    fusion_depth,
+    "the number of rows that rrf takes from each ranking; NULL for all",
+)
+.sees_null();
+
 /// The function `error_of(subquery)`, which yields the error message of an uncorrelated subquery, or NULL on success.
 /// The code here covers only success. On failure, the executor replaces the whole call with the message.
 pub static ERROR_OF: Function = row(
@@ -438,6 +449,25 @@ fn page_end(arguments: &[Value]) -> Result<Value> {
     // The limit itself reports a negative count.
     let end = count(0).map(|limit| limit.saturating_add(count(1).unwrap_or(0)));
     Ok(end.map(|end| end.max(count(2).unwrap_or(0))).into())
+}
+
+fn fusion_depth(arguments: &[Value]) -> Result<Value> {
+    match arguments {
+        [.., depth @ Value::Int8(_)] => Ok(depth.clone()),
+        [
+            Value::Int8(limit),
+            Value::Int8(offset @ 1..),
+            Value::Int8(least),
+            _,
+        ] if limit.saturating_add(*offset) > *least => {
+            let message =
+                format!("rrf needs the argument depth for a page that ends after row {least}");
+            Err(Failure::new(SqlState::InvalidParameterValue, message)
+                .with_detail("Scores depend on the depth, so pages with different depths would repeat or skip rows.")
+                .with_hint("Give every page the same depth, as in rrf(…, depth => 1000)."))
+        }
+        _ => page_end(arguments),
+    }
 }
 
 fn facet_values(arguments: &[Value]) -> Result<Vec<Value>> {

@@ -5,14 +5,14 @@
 //! 3. The query reads the best rows by key, and computes its select list for them alone.
 
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::function::search::{ENTRY, FUSED_KEYS, FUSED_SCORE, KEYS, WEIGHTS};
+use nodedb_expr::function::search::{ENTRY, FUSED_KEYS, FUSED_SCORE, FUSION_DEPTH, KEYS, WEIGHTS};
 use nodedb_expr::rel::{Scan, WindowCall, WindowKind};
 use nodedb_planner::relational::search::columns_used;
 use nodedb_planner::relational::visible;
 use nodedb_types::limits::RANKINGS_MAX;
 
 use super::search::{
-    self, Shape, Windows, aggregate_of, ascending, compared, filtered, null, own_scans, page_end,
+    self, Shape, Windows, aggregate_of, ascending, compared, filtered, null, own_scans,
 };
 use super::*;
 use crate::bind::record::call;
@@ -224,9 +224,15 @@ pub(super) fn shows_hidden_order(scan: &Scan, shape: &Shape<'_>) -> bool {
 /// the depth with its default. A depth of NULL stands for all rows.
 pub(super) fn take_words_and_depth(fused: &mut WindowCall, limits: &Limits) -> (Vec<Expr>, Expr) {
     let words = fused.arguments.split_off(OPTIONS.len());
-    let depths = fused.arguments.pop().into_iter();
-    let depths = depths.chain([page_end(limits, DEPTH_DEFAULT)]);
-    (words, Expr::Coalesce(depths.collect(), DataType::Int8))
+    let least = Expr::Constant(Value::Int8(DEPTH_DEFAULT), DataType::Int8);
+    let counts = [
+        limits.limit.clone(),
+        limits.offset.clone(),
+        Some(least),
+        fused.arguments.pop(),
+    ];
+    let counts = counts.map(|count| count.unwrap_or(null(DataType::Int8)));
+    (words, call(&FUSION_DEPTH, counts.into(), DataType::Int8))
 }
 
 /// Removes the `rrf` call from `windows` and turns its rankings into subqueries over `rows`, the rows that pass the
