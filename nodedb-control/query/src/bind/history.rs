@@ -630,6 +630,29 @@ fn diff_arguments(
     Ok((parts.into(), from, to))
 }
 
+/// Builds an object with the texts of the columns of `v` that can hold JSON. In `to_jsonb`, a JSON `null` looks like NULL.
+fn texts_of_json(table: &Collection) -> Sql {
+    /// A call has at most 100 arguments.
+    const PAIRS_MAX: usize = 50;
+    let holds_json = |of: DataType| of.is_json() || matches!(of, DataType::Record(_));
+    let columns = table.shown().filter(|(at, own)| {
+        Some(*at) != table.document() && holds_json(own.data_type.element_or_self())
+    });
+    let names = Vec::from_iter(columns.map(|(_, own)| &own.name));
+    let mut texts = sql!("pg_catalog.jsonb_build_object()");
+    for names in names.chunks(PAIRS_MAX) {
+        let pairs = names
+            .iter()
+            .map(|name| sql!("{}, v.{}::text", Sql::string(name), Sql::name(name)));
+        texts = sql!(
+            "({} || pg_catalog.jsonb_build_object({}))",
+            texts,
+            Sql::list(pairs)
+        );
+    }
+    texts
+}
+
 /// Joins the versions that are valid at only one of two moments.
 fn diff_query(table: &Collection, from: &ast::Expr, to: &ast::Expr) -> Result<ast::Query> {
     let names = table.key.iter().map(|at| &table.columns[*at].name);
@@ -652,16 +675,17 @@ fn diff_query(table: &Collection, from: &ast::Expr, to: &ast::Expr) -> Result<as
         row = sql!("(v.document || ({} - 'document'))", row);
     }
     let side = sql!(
-        "SELECT pg_catalog.jsonb_build_object({}) AS key, {} AS data FROM {} AS v",
+        "SELECT pg_catalog.jsonb_build_object({}) AS key, {} AS data, {} AS texts FROM {} AS v",
         key,
         row,
+        texts_of_json(table),
         Sql::relation(&table.name)
     );
     let mut tree = sql!(
         "SELECT coalesce(n.key, o.key) AS key, \
          CASE WHEN o.key IS NULL THEN 'insert' WHEN n.key IS NULL THEN 'delete' ELSE 'update' END AS change, \
-         {}(coalesce(o.data, pg_catalog.jsonb_build_object()), coalesce(n.data, pg_catalog.jsonb_build_object())) AS fields, o.data AS old_row, n.data AS new_row \
-         FROM ({}) AS o FULL JOIN ({}) AS n ON o.key = n.key WHERE o.data IS DISTINCT FROM n.data",
+         {}(coalesce(o.data || o.texts, pg_catalog.jsonb_build_object()), coalesce(n.data || n.texts, pg_catalog.jsonb_build_object())) AS fields, o.data AS old_row, n.data AS new_row \
+         FROM ({}) AS o FULL JOIN ({}) AS n ON o.key = n.key WHERE o.data IS DISTINCT FROM n.data OR o.texts IS DISTINCT FROM n.texts",
         sql!("pg_catalog.{}", Sql::name(nodedb_expr::function::history::CHANGED_FIELDS)),
         side,
         side,
