@@ -234,7 +234,7 @@ fn query_of(
         _ => return Ok(None),
     }
     let query = if function.is_web {
-        parse_web(text)
+        parse_web(text)?
     } else {
         let columns = index.columns.iter();
         let columns = columns.map(|column| collection.columns[*column].name.as_str());

@@ -24,7 +24,6 @@ use super::slop::SlopSearch;
 use super::words::{Cursor, Kind, TOKEN_BYTES_MAX, Token};
 
 /// Nesting and words that a query may have, however it came here: it is made ready in one piece.
-/// Of more words that must all be there the first ones count.
 const DEPTH_MAX: usize = 64;
 const WORDS_MAX: usize = 2048;
 /// Fuzzy words of a query. Each is compared with every token of a row that is tested alone.
@@ -188,8 +187,6 @@ struct ParseContext {
     scores: bool,
     /// The part is a word without quotes or a boost.
     is_plain_word: bool,
-    /// Every row of the answer satisfies the part, so leaving some of it out loses no row.
-    is_required: bool,
     column: Option<u32>,
     boost: Option<f64>,
     depth: usize,
@@ -207,18 +204,10 @@ impl Compiler<'_> {
         };
         Ok(match query {
             Query::And(list) => self.nodes(list, below, Node::And)?,
-            Query::Or(list) => {
-                let is_required = below.is_required && list.len() == 1;
-                let below = ParseContext {
-                    is_required,
-                    ..below
-                };
-                self.nodes(list, below, Node::Or)?
-            }
+            Query::Or(list) => self.nodes(list, below, Node::Or)?,
             Query::Not(inner) => {
                 let below = ParseContext {
                     scores: false,
-                    is_required: false,
                     ..below
                 };
                 let inner = self.node(inner, below)?;
@@ -269,12 +258,11 @@ impl Compiler<'_> {
         &mut self,
         text: &str,
         slop: u32,
-        mut place: ParseContext,
+        place: ParseContext,
     ) -> Result<Option<Node>> {
         let Some(alternatives) = self.analyzer.alternatives(text) else {
             return self.words(text, Form::Phrase(slop), place);
         };
-        place.is_required = false;
         let mut nodes = Vec::new();
         for text in alternatives {
             nodes.extend(self.words(text, Form::Phrase(slop), place)?);
@@ -297,7 +285,13 @@ impl Compiler<'_> {
         let stem = self.analyzer.stem(token.text);
         Ok(match (token.kind, form) {
             (Kind::Word | Kind::Stop, Form::Prefix) if is_last() => {
-                Some(Term::Prefix(token.beginning().into()))
+                // The index has only a hash of the rest of a word.
+                if token.text.len() > TOKEN_BYTES_MAX {
+                    return Err(too_complex(format!(
+                        "a prefix in a text query may have at most {TOKEN_BYTES_MAX} bytes"
+                    )));
+                }
+                Some(Term::Prefix(token.text.into()))
             }
             (Kind::Stop, _) => None,
             (Kind::Word, Form::Fuzzy(edits)) if token.text.len() <= TOKEN_BYTES_MAX => {
@@ -328,11 +322,7 @@ impl Compiler<'_> {
                 continue;
             }
             if self.words == WORDS_MAX {
-                if place.is_required {
-                    break;
-                } else {
-                    return Err(too_many());
-                }
+                return Err(too_many());
             }
             self.words += 1;
             let starts_word = word_start.replace(token.span.start) != Some(token.span.start);
@@ -399,9 +389,7 @@ impl Compiler<'_> {
 }
 
 fn too_many() -> Failure {
-    too_complex(format!(
-        "a text query with OR or NOT may have at most {WORDS_MAX} words"
-    ))
+    too_complex(format!("a text query may have at most {WORDS_MAX} words"))
 }
 
 fn too_complex(message: impl Into<String>) -> Failure {
@@ -424,7 +412,6 @@ impl Compiled {
         let place = ParseContext {
             scores: true,
             is_plain_word: false,
-            is_required: true,
             column: None,
             boost: None,
             depth: 0,

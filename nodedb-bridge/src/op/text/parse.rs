@@ -11,16 +11,18 @@
 //! * [`parse_web`]: what web search engines know: `"phrases"`, `-word`, and `or` between two words.
 //!   `or` binds tighter than words side by side.
 
+use std::borrow::Cow;
+
 use nodedb_types::budget;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::Query;
 
-/// Terms and operators of a query that are looked at, and how deep they may be nested.
+/// Terms and operators that a query may have, and how deep they may be nested.
 const TERMS_MAX: usize = 1024;
 const DEPTH_MAX: usize = 48;
-/// The bytes of a query that are looked at. A core analyzes them in one step.
+/// The bytes that a query may have. A core analyzes them in one step.
 const BYTES_MAX: usize = 128 << 10;
 /// Work of reading one token, in the units of [`budget`].
 const TOKEN_UNITS: usize = 8;
@@ -43,35 +45,11 @@ enum Token {
 
 /// Parses a full-text query with operators. `columns` are the column names that may precede `:`.
 ///
-/// A very long query is truncated to its first [`TERMS_MAX`] terms. If it contains OR or NOT, it fails with 54001 instead,
-/// because truncating it could lose rows. A query that is nested too deeply also fails with 54001.
+/// Fails with 54001 if the query is too long or nested too deeply.
 pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
-    let mut lexer = Lexer::new(text);
-    let mut tokens = Vec::new();
-    let (mut is_plain, mut is_cut) = (true, false);
-    while let Some(token) = lexer.operator_or_term(columns) {
-        is_plain &= !matches!(token, Token::Or | Token::Not);
-        if tokens.len() < TERMS_MAX {
-            tokens.push(token)
-        } else {
-            is_cut = true;
-        }
-    }
-    if is_cut && !is_plain {
-        return Err(too_complex(format!(
-            "a text query with OR or NOT may have at most {TERMS_MAX} terms"
-        )));
-    }
-    if text.len() > BYTES_MAX {
-        let (start, is_whole) = beginning(text);
-        return if is_whole || is_plain {
-            parse(&start, columns)
-        } else {
-            Err(too_complex(format!(
-                "a text query with OR or NOT may have at most {BYTES_MAX} bytes"
-            )))
-        };
-    }
+    let text = bounded(text)?;
+    let mut lexer = Lexer::new(&text);
+    let tokens = all_tokens(|| lexer.operator_or_term(columns))?;
     let matched = matched_parentheses(&tokens);
     let mut groups = vec![Group::default()];
     for (token, is_matched) in tokens.into_iter().zip(matched) {
@@ -106,49 +84,60 @@ pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
     Ok(query.map_or(Query::Or(Vec::new()), |(query, _)| query))
 }
 
-/// Parses a query in the syntax of web search engines. Only the first [`TERMS_MAX`] terms of a very long text are used.
-pub fn parse_web(text: &str) -> Query {
-    if text.len() > BYTES_MAX {
-        return parse_web(&beginning(text).0);
-    }
-    let mut lexer = Lexer::new(text);
+/// Parses a query in the syntax of web search engines. Fails with 54001 if it is too long.
+pub fn parse_web(text: &str) -> Result<Query> {
+    let text = bounded(text)?;
+    let mut lexer = Lexer::new(&text);
     let mut terms: Vec<Vec<Query>> = Vec::new();
     let mut is_or = false;
-    for _ in 0..TERMS_MAX {
-        match lexer.web_term() {
-            Some(Token::Leaf(query)) => {
+    for token in all_tokens(|| lexer.web_term())? {
+        match token {
+            Token::Leaf(query) => {
                 match terms.last_mut() {
                     Some(alternatives) if is_or => alternatives.push(query),
                     _ => terms.push(vec![query]),
                 }
                 is_or = false;
             }
-            Some(_) => is_or = true,
-            None => break,
+            _ => is_or = true,
         }
     }
     let terms = terms.into_iter().map(|list| one_or(list, Query::Or));
     let terms: Vec<Query> = terms.collect();
-    if terms.is_empty() {
+    Ok(if terms.is_empty() {
         Query::Or(terms)
     } else {
         one_or(terms, Query::And)
-    }
+    })
 }
 
-/// Returns the words of a text that fit into [`BYTES_MAX`] with one space after each, and whether those are all.
-fn beginning(text: &str) -> (String, bool) {
-    let mut start = String::new();
-    for word in text.split_whitespace() {
-        if start.len() + word.len() >= BYTES_MAX {
-            if start.is_empty() {
-                start.push_str(&word[..word.floor_char_boundary(BYTES_MAX)]);
-            }
-            return (start, false);
-        }
-        start.extend([word, " "]);
+/// Collects the tokens of a query. Fails with 54001 beyond [`TERMS_MAX`].
+fn all_tokens(next: impl FnMut() -> Option<Token>) -> Result<Vec<Token>> {
+    let tokens = Vec::from_iter(std::iter::from_fn(next).take(TERMS_MAX + 1));
+    if tokens.len() > TERMS_MAX {
+        return Err(too_complex(format!(
+            "a text query may have at most {TERMS_MAX} terms"
+        )));
     }
-    (start, true)
+    Ok(tokens)
+}
+
+/// Returns a text of at most [`BYTES_MAX`], with single spaces if it is longer. Fails with 54001 if its words do not fit.
+fn bounded(text: &str) -> Result<Cow<'_, str>> {
+    if text.len() <= BYTES_MAX {
+        return Ok(text.into());
+    }
+    budget::scan(text.len());
+    let mut words = String::new();
+    for word in text.split_whitespace() {
+        if words.len() + word.len() >= BYTES_MAX {
+            return Err(too_complex(format!(
+                "a text query may have at most {BYTES_MAX} bytes"
+            )));
+        }
+        words.extend([word, " "]);
+    }
+    Ok(words.into())
 }
 
 fn too_complex(message: impl Into<String>) -> Failure {
@@ -579,7 +568,7 @@ mod tests {
         ] {
             assert_eq!(parsed(text), Query::Or(Vec::new()), "{text}");
             assert_eq!(
-                parse_web(text),
+                parse_web(text).unwrap(),
                 match text {
                     "AND" | "NOT" => w(text),
                     _ => Query::Or(Vec::new()),
@@ -613,17 +602,17 @@ mod tests {
             ),
             ("a AND b", Query::And(vec![w("a"), w("AND"), w("b")])),
         ] {
-            assert_eq!(parse_web(text), expected, "{text}");
+            assert_eq!(parse_web(text).unwrap(), expected, "{text}");
         }
     }
 
     #[test]
     fn long_and_deep_texts() {
-        let Query::And(terms) = parsed(&"a ".repeat(2000)) else {
+        let Query::And(terms) = parsed(&"a ".repeat(TERMS_MAX)) else {
             panic!("words side by side mean AND")
         };
         assert_eq!(terms.len(), TERMS_MAX);
-        assert_eq!(parsed(&"(".repeat(3000)), Query::Or(Vec::new()));
+        assert_eq!(parsed(&"(".repeat(1000)), Query::Or(Vec::new()));
         assert_eq!(
             parsed(&format!("{}a{}", "(".repeat(400), ")".repeat(400))),
             w("a")
@@ -633,7 +622,11 @@ mod tests {
         assert_eq!(code(&many), SqlState::StatementTooComplex);
         let deep = format!("{}a{}", "(a OR (b ".repeat(40), ")".repeat(80));
         assert_eq!(code(&deep), SqlState::StatementTooComplex);
-        assert!(matches!(parse_web(&many), Query::And(terms) if terms.len() == TERMS_MAX));
+        for long in ["a ".repeat(TERMS_MAX + 1), "a".repeat(BYTES_MAX) + " b"] {
+            assert_eq!(code(&long), SqlState::StatementTooComplex);
+            let refusal = parse_web(&long).unwrap_err();
+            assert_eq!(refusal.code(), SqlState::StatementTooComplex);
+        }
     }
 
     proptest! {
@@ -641,7 +634,7 @@ mod tests {
         fn no_text_fails(text in "(AND|OR|NOT|or|title:|[ab1 \"()*:\u{2d}\u{201c}é雨🎉\u{301}\\[^~+&|]){0,40}") {
             let query = parse(&text, &COLUMNS);
             prop_assert!(query.is_ok());
-            let _ = (query.unwrap().to_string(), parse_web(&text).to_string());
+            let _ = (query.unwrap().to_string(), parse_web(&text).unwrap().to_string());
         }
     }
 }

@@ -64,18 +64,6 @@ pub enum Kind {
     Suffix,
 }
 
-impl<'a> Token<'a> {
-    /// Returns the token's text for use in a prefix search. If an overlong word was truncated and had a hash appended, the
-    /// hash is left out.
-    pub fn beginning(&self) -> &'a str {
-        if self.text.len() > TOKEN_BYTES_MAX && self.kind == Kind::Word {
-            &self.text[..self.text.len() - HASH_BYTES]
-        } else {
-            self.text
-        }
-    }
-}
-
 /// The tokenizer's read position in a text.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cursor {
@@ -413,14 +401,6 @@ mod tests {
             texts(&long[..TOKEN_BYTES_MAX]),
             [long[..TOKEN_BYTES_MAX].to_lowercase()]
         );
-        let beginning = |text: &str| {
-            let mut found = String::new();
-            let analyzer = Analyzer::named("simple", 1).unwrap();
-            analyzer.each_token(text, |token| found.push_str(token.beginning()));
-            found
-        };
-        assert_eq!(beginning(&long), long.to_lowercase()[..TOKEN_BYTES_MAX]);
-        assert_eq!(beginning("Ab1"), "ab1");
         // Between letters of two bytes the beginning is a byte shorter.
         assert_eq!(
             texts(&format!("a{}", "é".repeat(150)))[0].len(),

@@ -84,7 +84,7 @@ pub(super) fn read_query(
         }
     };
     let query = if is_web {
-        parse_web(text)
+        parse_web(text)?
     } else {
         parse(text, names)?
     };

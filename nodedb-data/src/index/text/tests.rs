@@ -778,26 +778,26 @@ fn long_words_are_found_whole_and_by_their_beginning() {
         assert_eq!(found(&mut index, &base[..64].to_uppercase()), [4]);
         assert_eq!(found(&mut index, &format!("{}*", &base[..41])), [1, 2, 4]);
         assert_eq!(found(&mut index, &format!("{}*", &base[..199])), [1, 2]);
-        assert_eq!(found(&mut index, &format!("{}*", &base[..250])), [1, 2]);
+        assert_eq!(found(&mut index, &format!("{}*", &base[..200])), [1, 2]);
         finish_merges(&mut index, 500);
         index.state.get_mut().corpus.seal();
         finish_merges(&mut index, 500);
     }
 }
 
-/// As people paste them: of words that must all be there, and of those alone, the first count.
 #[test]
 fn very_long_queries() {
     let mut index = open(true, Limits::default());
     let mut model = Model::new();
     let text = "東京都".repeat(2000);
     write(&mut index, &mut model, 1, Some([None, Some(text.clone())]));
-    assert_eq!(found(&mut index, &text), [1]);
-    assert_eq!(found(&mut index, &format!("京都 {text}")), [1]);
-    let query = Arc::new(parse(&format!("a OR {text}"), &[]).unwrap());
-    let refused = index.source(&IndexOp::Text(Op { query })).err();
-    let code = refused.map(|failure| failure.code());
-    assert_eq!(code, Some(nodedb_types::SqlState::StatementTooComplex));
+    assert_eq!(found(&mut index, &"東京都".repeat(600)), [1]);
+    for long in [format!("a OR {text}"), text, "a".repeat(201) + "*"] {
+        let query = Arc::new(parse(&long, &[]).unwrap());
+        let refused = index.source(&IndexOp::Text(Op { query })).err();
+        let code = refused.map(|failure| failure.code());
+        assert_eq!(code, Some(nodedb_types::SqlState::StatementTooComplex));
+    }
 }
 
 #[test]
