@@ -4,24 +4,26 @@
 //! starts subqueries first and reads the sides of a join at the same time. So a `set_config` that needs no row becomes a
 //! part that runs before the statement.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{Rel, SetCallKind};
 use nodedb_expr::routine::{Internal, Language, Routine};
 use nodedb_planner::relational::lazy::stands_alone;
-use nodedb_types::{Failure, Result};
+use nodedb_types::{Failure, Result, budget};
 
 use super::Binder;
+use crate::context::BindContext;
 
-/// Whether a setting may change while the statement runs. In its own text, the call of `set_config` can come later.
+/// Whether a setting may change while the statement runs. In its own text, the call that changes it can come later.
 pub(super) fn may_change_settings(binder: &mut Binder<'_>) -> bool {
-    let (text, effects) = (binder.context.text, &mut binder.statement.effects);
+    let (context, effects) = (binder.context, &mut binder.statement.effects);
     let runs = effects.is_statement;
     !binder.statement.routines.is_in_row_expression()
         && *effects
             .names_set_config
-            .get_or_insert_with(|| runs && names_set_config(text))
+            .get_or_insert_with(|| runs && reaches_change(context, context.text))
 }
 
 /// Notes that the statement runs the SQL `text` of a view or a routine, which may change a setting.
@@ -33,8 +35,58 @@ pub(super) fn note_settings_in(binder: &mut Binder<'_>, text: &str) {
 }
 
 fn names_set_config(text: &str) -> bool {
-    nodedb_types::budget::scan(text.len());
+    budget::scan(text.len());
     text.to_ascii_lowercase().contains("set_config")
+}
+
+/// Whether the text of a statement names `set_config`, or a routine that can change a setting, directly or through others.
+/// It compares only words, so it can be true for a statement that changes nothing.
+fn reaches_change(context: &BindContext<'_>, text: &str) -> bool {
+    if names_set_config(text) {
+        return true;
+    }
+    let mut unreached = context.catalog.routines();
+    if unreached.is_empty() {
+        return false;
+    }
+    let mut texts = vec![text.to_lowercase()];
+    while !texts.is_empty() {
+        let words = texts.iter().flat_map(|own| own.split(is_separator));
+        let words: HashSet<&str> = budget::ticking(words).collect();
+        budget::spend(unreached.len());
+        let is_named = |own: &mut Arc<Routine>| {
+            let name = own.name.to_lowercase();
+            name.split(is_separator).all(|word| words.contains(word))
+        };
+        let named = unreached.extract_if(.., is_named);
+        let sources = Vec::from_iter(named.map(|own| own.source.to_lowercase()));
+        if sources
+            .iter()
+            .any(|own| names_set_config(own) || has_set_statement(own))
+        {
+            return true;
+        }
+        texts = sources;
+    }
+    false
+}
+
+fn is_separator(c: char) -> bool {
+    !c.is_alphanumeric() && c != '_'
+}
+
+/// Whether a routine's body, in lower case, has `SET` or `RESET` where a statement can begin.
+fn has_set_statement(body: &str) -> bool {
+    const BEFORE: [&str; 8] = [";", "'", "$", "*/", "begin", "then", "else", "loop"];
+    body.match_indices("set").any(|(at, word)| {
+        let before = &body[..at];
+        let before = before.strip_suffix("re").unwrap_or(before);
+        if !body[at + word.len()..].starts_with(char::is_whitespace) {
+            return false;
+        }
+        let before = before.trim_end();
+        before.is_empty() || BEFORE.iter().any(|end| before.ends_with(end))
+    })
 }
 
 fn has_set_config(routines: &[Arc<Routine>]) -> bool {
