@@ -316,7 +316,7 @@ pub trait Files: Send + Sync {
     fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
     /// Opens a file as a table, for an import that must not lose precision. Reading fails on a time value that is finer
-    /// than a microsecond, whereas [`Files::table`] would truncate it.
+    /// than a microsecond, whereas [`Files::table`] would round it.
     fn exact_table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
     /// Starts writing a file with these columns, in the format that the path's extension names. An existing file stays

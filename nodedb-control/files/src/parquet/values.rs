@@ -10,7 +10,7 @@
 //! | structs, maps, and lists of anything nested | `jsonb` |
 //!
 //! A value that the wanted type cannot hold is an error, as its text would be: a fraction as an integer, a time of day
-//! as a date. Only a fraction is rounded, and only to a float.
+//! as a date. Only a fraction is rounded, and only to a float; for times see [`Nanoseconds`].
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use arrow::array::types::{
     Time32MillisecondType, Time32SecondType, Time64MicrosecondType, Time64NanosecondType,
     TimestampNanosecondType, UInt64Type,
 };
-use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::array::{Array, ArrayRef, AsArray, DurationNanosecondArray, TimestampNanosecondArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef, Schema, TimeUnit};
 use nodedb_types::datetime::{DAY_US, check_timestamp, is_finite};
 use nodedb_types::limits::VECTOR_DIMENSIONS_MAX;
@@ -135,12 +135,13 @@ fn type_of(arrow: &Arrow) -> DataType {
     }
 }
 
-/// Whether to refuse or truncate a Parquet timestamp with nanoseconds, which SQL timestamps cannot store. A conversion
+/// Whether to refuse or round a Parquet timestamp with nanoseconds, which SQL timestamps cannot store. A conversion
 /// to text always keeps the nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Nanoseconds {
     Refused,
-    Truncated,
+    /// To the nearest microsecond, and a tie to the even one, as the text of a timestamp is.
+    Rounded,
 }
 
 /// Converts one cell of an Arrow array to a value of the type `to`.
@@ -177,7 +178,7 @@ pub fn read(array: &dyn Array, row: usize, to: &DataType, nanos: Nanoseconds) ->
             text::format(&value, &mut written);
             Value::Text(with_nanos(&written, array, row)).coerce(to)
         }
-        _ if nanos == Nanoseconds::Truncated => exact(value, to),
+        _ if nanos == Nanoseconds::Rounded => exact(plain(&rounded(array, row), 0)?, to),
         (nanos, _) => {
             let to = to.name();
             let message =
@@ -211,7 +212,7 @@ fn plain(array: &dyn Array, row: usize) -> Result<Value> {
     let recast = |to: &Arrow| cell_as(array, row, to);
     let value = match array.data_type() {
         Arrow::Dictionary(_, values) => {
-            return read(&recast(values)?, 0, &own, Nanoseconds::Truncated);
+            return read(&recast(values)?, 0, &own, Nanoseconds::Rounded);
         }
         Arrow::Decimal32(precision, scale) | Arrow::Decimal64(precision, scale) => {
             return plain(&recast(&Arrow::Decimal128(*precision, *scale))?, 0);
@@ -269,6 +270,24 @@ fn beyond_micros(array: &dyn Array, row: usize) -> i64 {
     }
     let durations = array.as_primitive_opt::<DurationNanosecondType>();
     durations.map_or(0, |all| (all.value(row) % NANOS_PER_MICRO).abs())
+}
+
+/// A time or a duration in nanoseconds, rounded to microseconds, as an array of one cell.
+fn rounded(array: &dyn Array, row: usize) -> ArrayRef {
+    let round = |nanos: i64| {
+        let (micros, rest) = (
+            nanos.div_euclid(NANOS_PER_MICRO),
+            nanos.rem_euclid(NANOS_PER_MICRO),
+        );
+        let is_up = rest + (micros & 1) > NANOS_PER_MICRO / 2;
+        vec![(micros + i64::from(is_up)).saturating_mul(NANOS_PER_MICRO)]
+    };
+    if let Some(times) = array.as_primitive_opt::<TimestampNanosecondType>() {
+        let time = TimestampNanosecondArray::from(round(times.value(row)));
+        return Arc::new(time.with_data_type(array.data_type().clone()));
+    }
+    let nanos = array.as_primitive::<DurationNanosecondType>().value(row);
+    Arc::new(DurationNanosecondArray::from(round(nanos)))
 }
 
 /// The text of a cell in nanoseconds with all its digits. `written`: its text without the last three.
@@ -440,6 +459,18 @@ mod tests {
         ] {
             let failure = exact(value, &to).expect_err("it does not fit");
             assert_eq!(failure.code().code(), code, "{failure}");
+        }
+    }
+
+    #[test]
+    fn nanoseconds_are_rounded_to_the_nearest_microsecond() {
+        let at = |nanos, mode| {
+            let times = TimestampNanosecondArray::from(vec![nanos]).with_timezone("UTC");
+            read(&times, 0, &DataType::TimestampTz, mode).unwrap()
+        };
+        for (nanos, micros) in [(1_499, 1), (1_500, 2), (1_999, 2), (2_500, 2), (-1, 0)] {
+            let expected = at(micros * NANOS_PER_MICRO, Nanoseconds::Refused);
+            assert_eq!(at(nanos, Nanoseconds::Rounded), expected, "{nanos}");
         }
     }
 }

@@ -71,7 +71,7 @@ impl FileTables {
 
 impl Files for FileTables {
     fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>> {
-        self.open(path, Nanoseconds::Truncated)
+        self.open(path, Nanoseconds::Rounded)
     }
 
     fn exact_table(&self, path: &str) -> Result<Arc<dyn VirtualTable>> {

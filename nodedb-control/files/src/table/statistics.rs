@@ -57,7 +57,7 @@ fn bounds(
         && matches!(data_type, DataType::Text(_))
             == (*converter.arrow_field().data_type() == Arrow::Utf8View);
     let value = |array: parquet::errors::Result<ArrayRef>| {
-        values::read(&array.ok()?, 0, data_type, Nanoseconds::Truncated).ok()
+        values::read(&array.ok()?, 0, data_type, Nanoseconds::Rounded).ok()
     };
     let range =
         || value(converter.row_group_mins([group])).zip(value(converter.row_group_maxes([group])));
