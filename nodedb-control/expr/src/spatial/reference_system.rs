@@ -31,6 +31,16 @@ const CORRECTIONS: &[(&[i32], &str, &str)] = &[
     (&[3167], "+x_0=40000", "+x_0=804670.24"),
 ];
 
+/// The beginnings of the names of datums whose definitions put places more than 50 m from where PROJ 9.5 puts them.
+const MISPLACED_DATUMS: [&str; 6] = [
+    "Fatu_Iva_72",
+    "IG05",
+    "IGN72_Nuku_Hiva",
+    "Indian_1975",
+    "Militar_Geographische_Institut_Ferro",
+    "Pampa_del_Castillo",
+];
+
 /// A row of `spatial_ref_sys`.
 pub struct Definition {
     pub srid: i32,
@@ -112,6 +122,7 @@ impl System {
             .split("DATUM[\"")
             .nth(1)
             .and_then(|rest| rest.split('"').next());
+        let is_misplaced = |name: &str| MISPLACED_DATUMS.iter().any(|own| name.starts_with(own));
         let unshifted: Vec<&str> = text
             .split(' ')
             .filter(|own| !own.starts_with("+towgs84="))
@@ -121,7 +132,8 @@ impl System {
             proj: parse(&text)?,
             unshifted: Some(parse(&unshifted.join(" "))?),
             datum,
-            is_anchored: ties.iter().any(|tie| text.contains(tie)),
+            is_anchored: ties.iter().any(|tie| text.contains(tie))
+                && !datum.is_some_and(is_misplaced),
             degrees: if definition.wkt.contains("UNIT[\"grad\"") {
                 0.9
             } else {
@@ -183,7 +195,7 @@ impl System {
         if !(keeps_datum || self.is_anchored && to.is_anchored) {
             let what = format!("a transformation from SRID {} to {}", self.srid, to.srid);
             return Err(Failure::unsupported(what).with_detail(
-                "The change of datum needs a grid file, or parameters that the definition lacks.",
+                "The change of datum needs a grid file, or better parameters than the definition has.",
             ));
         }
         let (from_unit, to_unit) = (self.degrees, to.degrees);
