@@ -2,6 +2,7 @@
 
 mod activity;
 mod advisory;
+mod answers;
 mod audit;
 mod conditions;
 mod conflicts;
@@ -14,6 +15,7 @@ mod details;
 mod encodings;
 mod held;
 mod http;
+mod kept;
 mod key;
 mod lazy;
 mod limits;
