@@ -256,6 +256,15 @@ impl Cursor {
         Ok(())
     }
 
+    /// Forgets which rows of tables it is on, because they cannot be followed beyond its transaction.
+    fn stop_following(&mut self, name: &str) {
+        self.followed = None;
+        self.current = Arc::new(CursorPosition {
+            name: name.into(),
+            rows: Vec::new(),
+        });
+    }
+
     /// Removes the hidden columns from its rows.
     fn shown(&self, rows: Vec<RecordBatch>) -> Result<Vec<RecordBatch>> {
         let columns: Vec<usize> = (0..self.columns.len()).collect();
@@ -338,6 +347,39 @@ impl Named {
     pub fn end_trusted_code(&mut self, are_given: bool) {
         self.cursors
             .retain(|_, cursor| !std::mem::take(&mut cursor.is_private) || are_given);
+    }
+
+    /// Returns an empty set for a call that commits by itself. Its unnamed cursors get other names than those of this set.
+    pub fn for_separate_call(&self) -> Named {
+        Named {
+            unnamed: self.unnamed,
+            ..Named::default()
+        }
+    }
+
+    /// Takes over the cursors of a call that has committed by itself. They have all their rows, as every cursor of a
+    /// restricted session has. `declared_in` is the calling statement. Fails with 42P03 if a name is taken.
+    pub fn adopt(&mut self, of_call: Named, declared_in: Option<CommandNumber>) -> Result<()> {
+        self.unnamed = of_call.unnamed;
+        for (name, mut cursor) in of_call.cursors {
+            if declared_in.is_none() && !cursor.is_held {
+                continue;
+            }
+            self.check_new(&name)?;
+            cursor.declared_in = declared_in;
+            cursor.stop_following(&name);
+            self.cursors.insert(name, cursor);
+        }
+        Ok(())
+    }
+
+    /// Fails with 42P03 if a cursor or a portal has this name, and with 54000 if there is no room for another cursor.
+    fn check_new(&self, name: &str) -> Result<()> {
+        if self.cursors.contains_key(name) || self.portals.get(name).is_some() {
+            let message = format!("cursor \"{name}\" already exists");
+            return Err(Failure::new(SqlState::DuplicateCursor, message));
+        }
+        self.check_room()
     }
 
     pub fn forget_all(&mut self) {
@@ -552,12 +594,8 @@ impl Session {
         let cursor = self.named.cursors.remove(name);
         let mut cursor = cursor.ok_or_else(|| no_cursor(name))?;
         cursor.read_to(None, self, deadline).await?;
-        (cursor.is_held, cursor.declared_in, cursor.followed) = (true, None, None);
-        // Its rows cannot be followed beyond the transaction.
-        cursor.current = Arc::new(CursorPosition {
-            name: name.into(),
-            rows: Vec::new(),
-        });
+        (cursor.is_held, cursor.declared_in) = (true, None);
+        cursor.stop_following(name);
         self.named.cursors.insert(name.to_owned(), cursor);
         Ok(())
     }
@@ -600,11 +638,7 @@ impl Session {
                 "DECLARE CURSOR can only be used in transaction blocks",
             ));
         }
-        if self.has_cursor(&name) {
-            let message = format!("cursor \"{name}\" already exists");
-            return Err(Failure::new(SqlState::DuplicateCursor, message));
-        }
-        self.named.check_room()?;
+        self.named.check_new(&name)?;
         let query = &if is_held || query.writes() {
             query.clone()
         } else {

@@ -63,10 +63,15 @@ impl<'s> Separate<'s> {
     pub fn begin(session: &'s mut Session) -> Separate<'s> {
         let modes = session.modes();
         let outer = std::mem::take(&mut session.block);
-        let named = std::mem::take(&mut session.named);
+        let of_call = session.named.for_separate_call();
+        let named = std::mem::replace(&mut session.named, of_call);
         session.begin(modes);
         (session.block.is_implicit, session.block.is_separate) = (true, true);
         session.block.local.clone_from(&outer.local);
+        // The limits on the time of the outer transaction go on counting.
+        if let Some(open) = &outer.transaction {
+            (session.activity()).note_transaction(Some(open.now_us), false);
+        }
         Separate {
             session,
             outer,
@@ -74,10 +79,15 @@ impl<'s> Separate<'s> {
         }
     }
 
-    /// What `SET LOCAL` has changed lasts until the outer transaction ends.
+    /// What `SET LOCAL` has changed lasts until the outer transaction ends, and so do the cursors that are still open.
     pub async fn commit(mut self, deadline: &Deadline) -> Result<()> {
         self.outer.local = std::mem::take(&mut self.session.block.local);
-        self.session.commit(deadline).await
+        let of_call = std::mem::take(&mut self.session.named);
+        self.session.commit(deadline).await?;
+        // After the commit, so that a name which the client has taken cannot undo the call.
+        let calling = self.outer.transaction.as_ref();
+        let declared_in = calling.map(|own| own.last_command());
+        self.named.adopt(of_call, declared_in)
     }
 }
 

@@ -20,8 +20,13 @@ const SCHEMA: &str = "
     CREATE PROCEDURE knock() LANGUAGE sql SECURITY DEFINER AS 'UPDATE safe SET failures = failures + 1';
     CREATE FUNCTION note_and_open(guess int) RETURNS boolean LANGUAGE plpgsql AS $$BEGIN
         INSERT INTO notes VALUES (guess);
-        PERFORM set_config('response.status', '202', true);
         RETURN opens(guess);
+    END$$;
+    CREATE FUNCTION open_and_note(guess int) RETURNS boolean LANGUAGE plpgsql AS $$DECLARE is_open boolean; BEGIN
+        PERFORM set_config('response.status', '202', true);
+        is_open := opens(guess);
+        INSERT INTO notes VALUES (2 / guess);
+        RETURN is_open;
     END$$;
     CREATE FUNCTION note_count() RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER
         AS 'BEGIN RETURN (SELECT count(*) FROM notes); END';
@@ -84,8 +89,11 @@ async fn no_rollback_and_no_error_undoes_a_call() {
             "22012",
             "3",
         ),
-        // The routine that calls it commits as a whole.
-        ("BEGIN; SELECT note_and_open(2); ROLLBACK", "f", "1"),
+        // A routine with the client's rights is a part of the client's transaction.
+        ("SELECT open_and_note(1)", "f", "1"),
+        ("BEGIN; SELECT open_and_note(2); ROLLBACK", "f", "1"),
+        ("SELECT open_and_note(0)", "22012", "1"),
+        ("SELECT note_and_open(7)", "25001", "0"),
         // A refusal does not depend on the guess.
         ("BEGIN READ ONLY; SELECT opens(1)", "25006", "0"),
         ("BEGIN READ ONLY; SELECT opens(7)", "25006", "0"),
@@ -142,7 +150,7 @@ async fn no_rest_request_undoes_a_call() {
     for (path, header, status) in [
         ("rpc/opens", rollback, 200),
         ("rpc/opens?pgrst_scalar=is.true", single, 406),
-        ("rpc/note_and_open", "", 202),
+        ("rpc/open_and_note", "", 202),
     ] {
         let reply = post(path, header, guess).await;
         assert_eq!(
@@ -182,5 +190,88 @@ async fn no_idempotent_request_repeats_a_call() {
             assert_eq!(reply.status, status, "{sql}: {reply:?}");
         }
         assert_eq!(counted(&owner).await, failures, "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn no_view_and_no_domain_undoes_a_call() {
+    let folder = Folder::new("trusted-indirect");
+    let (server, owner, token) = start(&folder).await;
+    let schema = "
+        CREATE TABLE tries AS SELECT 1 AS guess;
+        CREATE VIEW wrong_tries AS SELECT guess FROM tries WHERE NOT opens(guess);
+        CREATE DOMAIN wrong_pin AS int CHECK (NOT opens(VALUE));
+        CREATE TABLE checked (guess wrong_pin);
+        CREATE TABLE guarded AS SELECT 1 AS guess;
+        ALTER TABLE guarded ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY wrong ON guarded USING (NOT opens(guess));
+        GRANT ALL ON wrong_tries, checked, guarded TO app;
+        GRANT RESTRICTED ACCESS ON wrong_tries, checked";
+    rows(&owner, schema).await;
+    let app = postgres(server.pg, "token", &token).await.expect("a login");
+    for (sql, expected, failures) in [
+        ("BEGIN; TABLE wrong_tries", "1", "1"),
+        ("BEGIN READ ONLY; TABLE wrong_tries", "25006", "0"),
+        ("BEGIN; DELETE FROM wrong_tries RETURNING 1", "25001", "0"),
+        ("BEGIN; SELECT 1::wrong_pin", "1", "1"),
+        // The rules of a table are a part of their statement.
+        (
+            "BEGIN; INSERT INTO checked VALUES (1) RETURNING 2",
+            "2",
+            "0",
+        ),
+        ("BEGIN; DELETE FROM guarded RETURNING 2", "2", "0"),
+    ] {
+        assert_eq!(outcome(&app, sql).await, expected, "{sql}");
+        rows(&app, "ROLLBACK").await;
+        assert_eq!(counted(&owner).await, failures, "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn the_cursors_of_a_call_outlast_its_commit() {
+    let folder = Folder::new("trusted-cursor");
+    let (server, owner, token) = start(&folder).await;
+    let schema = "
+        CREATE FUNCTION pins(own refcursor) RETURNS refcursor LANGUAGE plpgsql SECURITY DEFINER AS $$BEGIN
+            UPDATE safe SET failures = failures + 1;
+            OPEN own FOR SELECT pin FROM safe;
+            RETURN own;
+        END$$;
+        GRANT RESTRICTED ACCESS ON FUNCTION pins";
+    rows(&owner, schema).await;
+    let app = postgres(server.pg, "token", &token).await.expect("a login");
+    for (sql, expected) in [
+        ("BEGIN; SELECT pins('c')", "c"),
+        ("FETCH c", "7"),
+        ("SELECT pins(NULL)", "<unnamed portal 1>"),
+        ("SELECT pins(NULL)", "<unnamed portal 2>"),
+        ("SELECT pins('c')", "42P03"),
+        ("ROLLBACK; FETCH c", "34000"),
+    ] {
+        assert_eq!(outcome(&app, sql).await, expected, "{sql}");
+    }
+    assert_eq!(counted(&owner).await, "4");
+}
+
+#[tokio::test]
+async fn a_spent_budget_refuses_the_right_guess_too() {
+    let folder = Folder::new("trusted-budget");
+    let (server, owner, token) = start(&folder).await;
+    let budget = "ALTER ROLE app BUDGET (written_bytes_per_day = '2kB')";
+    rows(&owner, budget).await;
+    let app = postgres(server.pg, "token", &token).await.expect("a login");
+    assert_eq!(outcome(&app, "SELECT opens(7)").await, "t");
+    let mut answer = String::new();
+    for step in 0..40 {
+        let sql = format!("INSERT INTO notes SELECT {step} * 4 + generate_series(0, 3)");
+        answer = outcome(&app, &sql).await;
+        if !answer.is_empty() {
+            break;
+        }
+    }
+    assert_eq!(answer, "53N01");
+    for guess in ["SELECT opens(1)", "SELECT opens(7)"] {
+        assert_eq!(outcome(&app, guess).await, "53N01", "{guess}");
     }
 }

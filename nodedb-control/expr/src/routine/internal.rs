@@ -144,6 +144,7 @@ impl Callee {
             collation: None,
             domain_owner: None,
             origin: CallOrigin::Statement,
+            is_of_rule: false,
             compiled: Compiled::default(),
         }
     }
@@ -162,6 +163,7 @@ impl Callee {
             collation: None,
             domain_owner: None,
             origin: CallOrigin::Statement,
+            is_of_rule: false,
             compiled: Compiled::default(),
         }
     }
@@ -183,6 +185,7 @@ impl Callee {
             collation: None,
             domain_owner: None,
             origin: CallOrigin::Statement,
+            is_of_rule: false,
             compiled: Compiled(OnceLock::from(part)),
         }
     }

@@ -394,6 +394,8 @@ pub struct Callee {
     /// The owner of the domain whose constraint or default makes this call, unless that is a superuser.
     pub domain_owner: Option<nodedb_types::RoleId>,
     pub origin: CallOrigin,
+    /// Whether a trigger, a policy, a default or a check of a table makes the call. It matters only in a restricted session.
+    pub is_of_rule: bool,
     /// A cache of the routine's body, compiled for the types of this call site.
     pub compiled: Compiled,
 }
@@ -408,6 +410,7 @@ impl Callee {
             collation: None,
             domain_owner: None,
             origin: CallOrigin::Definition,
+            is_of_rule: true,
             compiled: Compiled::default(),
         }
     }

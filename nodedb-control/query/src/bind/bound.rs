@@ -200,6 +200,11 @@ impl Bound {
         self.calls.routines
     }
 
+    /// In a restricted session, returns the volatile routines that the statement calls through views and casts to domains.
+    pub fn indirect_calls(&self) -> &[Arc<Routine>] {
+        &self.indirect_calls
+    }
+
     /// Returns the procedure if the statement is a `CALL`. [`Bound::columns`] are then its output parameters, and the plan
     /// computes its arguments.
     pub fn procedure(&self) -> Option<&ProcedureCall> {

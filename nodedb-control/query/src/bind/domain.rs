@@ -135,6 +135,14 @@ pub(super) fn in_declared(
     }
 }
 
+/// Like [`in_declared`], for a value that is written to a column. The checks are then rules of its table.
+pub(super) fn in_column(binder: &mut Binder<'_>, value: Expr, declared: Declared) -> Result<Expr> {
+    let around = std::mem::replace(&mut binder.source.is_in_rule, true);
+    let checked = in_declared(binder, value, declared);
+    binder.source.is_in_rule = around;
+    checked
+}
+
 /// Wraps a row, or an array of rows, in the checks of its fields' domains.
 pub(super) fn in_fields(binder: &mut Binder<'_>, value: Expr) -> Result<Expr> {
     match value.data_type() {
@@ -382,7 +390,7 @@ pub(super) fn checks(
     let mut conditions = Vec::new();
     for ((_, column), named) in collection.shown().zip(&relation.columns) {
         let value = Expr::column(named.id, named.data_type);
-        let checked = in_declared(binder, value, column.declared())?;
+        let checked = in_column(binder, value, column.declared())?;
         if !matches!(checked, Expr::Column { .. }) {
             conditions.push((column.name.clone(), evaluated(checked)));
         }

@@ -83,6 +83,7 @@ mod routine;
 mod row;
 mod row_subquery;
 mod rows_from;
+mod rule_calls;
 mod sample;
 mod select;
 mod sequence;
@@ -122,7 +123,7 @@ use nodedb_expr::expr::fold::{Given, Preparation};
 use nodedb_expr::expr::simple::SimpleExpression;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::rel::{ColumnId, Query, Rel};
-use nodedb_expr::routine::ProcedureCall;
+use nodedb_expr::routine::{ProcedureCall, Routine};
 use nodedb_planner::access::{self, PlannedQuery};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_types::datatype::table::bit::is_bit_string;
@@ -200,6 +201,7 @@ pub struct Bound {
     view: Option<nodedb_types::RelationName>,
     owners: permit::Owners,
     calls: Calls,
+    indirect_calls: Vec<Arc<Routine>>,
     notifies: bool,
     procedure: Option<ProcedureCall>,
     bytes: usize,
@@ -350,6 +352,7 @@ fn finish_statement(mut binder: Binder<'_>, parts: Parts) -> Result<Bound> {
             routines: state.calls.routines || procedure.is_some(),
             ..state.calls
         },
+        indirect_calls: state.effects.indirect_calls,
         notifies: state.effects.notifies,
         procedure,
         bytes: (state.expressions + state.last_column as usize) * PART_BYTES

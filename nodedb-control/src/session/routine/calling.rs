@@ -132,6 +132,7 @@ async fn run_to_end(
     session.check_filled(bound)?;
     session.assign_id_for(bound);
     end_user::note_writes(session, bound);
+    session.check_indirect_calls(bound, deadline)?;
     let commits = session.commits.count();
     let _tables = transaction.use_tables(bound.schema_versions().iter().map(|(id, _)| *id));
     let sequences = session.sequence_calls(bound, false);

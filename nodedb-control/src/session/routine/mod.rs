@@ -78,20 +78,21 @@ impl Session {
     /// Whether a call must commit before its caller gets the result ([`trusted_writes`]).
     fn must_commit(&self, call: &Invocation) -> Result<bool> {
         let routine = &call.callee.routine;
-        if !self.principal().is_restricted()
-            || self.block.is_separate
+        // The client can make a routine with its own rights fail after the result is known, so that one is not included.
+        let is_trusted =
+            routine.attributes.is_security_definer || super::end_user::is_in_trusted_code(self);
+        if !is_trusted
+            || !self.separates_calls()
             || !routine.is_volatile()
             || routine.attributes.aggregate.is_some()
             || trusted_writes::is_of_rule(call)
-            || self.inner.is_in_rule()
         {
             return Ok(false);
         }
-        let is_trusted = super::end_user::is_in_trusted_code(self);
-        (self.inner.trusted_writes).may_write(&self.catalog(), routine, is_trusted)
+        (self.inner.trusted_writes).may_write(&self.catalog(), routine, true)
     }
 
-    /// Runs a call in a transaction of its own. Fails with 25006 or 25001 if the session's transaction does not allow that.
+    /// Runs a call in a transaction of its own. Fails as [`Session::check_separable`] does.
     fn invoke_separately<'a>(
         &'a mut self,
         call: Invocation,
@@ -99,11 +100,7 @@ impl Session {
         may_commit: bool,
     ) -> LocalBoxFuture<'a, Result<Returned>> {
         Box::pin(async move {
-            let routine = &call.callee.routine;
-            self.check_writable(&routine.signature())?;
-            if self.block.has_written.get() {
-                return Err(trusted_writes::after_writes(routine));
-            }
+            self.check_separable(&call.callee.routine, deadline)?;
             let separate = Separate::begin(self);
             separate.session.write_commit_mark(deadline).await?;
             let returned = separate.session.invoke(call, deadline, None, may_commit);

@@ -835,6 +835,7 @@ impl Binder<'_> {
         };
         self.pin_type(returns);
         Ok(Callee {
+            is_of_rule: super::rule_calls::note(self, &routine),
             routine,
             parameters,
             columns: fields_of(returns),

@@ -41,6 +41,8 @@ pub(in crate::bind) struct Source {
     /// Whether the text being bound lies inside a security barrier or a rule of a domain, or is the body of a
     /// function that is inlined into any definition.
     pub is_in_definition: bool,
+    /// Whether the text being bound checks the domain of a table's column, or is inlined into a rule of a table.
+    pub is_in_rule: bool,
     /// Whether all text of this binder must compute without the client's settings, as a mask must.
     pub ignores_client: bool,
 }
@@ -61,6 +63,7 @@ impl Source {
             has_default_formats: false,
             is_of_table: false,
             is_in_definition: false,
+            is_in_rule: false,
             ignores_client: false,
         }
     }

@@ -71,7 +71,7 @@ impl WriteTemplate {
             .filter(|(at, own)| !own.is_generated && is_assigned(*at))
         {
             let value = Expr::column(self.columns[at], column.data_type);
-            let checked = domain::in_declared(binder, value, column.declared())?;
+            let checked = domain::in_column(binder, value, column.declared())?;
             if checked.as_column().is_none() {
                 (self.calls.domains).push((column.name.clone(), domain::evaluated(checked)));
             }
