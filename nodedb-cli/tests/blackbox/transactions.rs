@@ -339,6 +339,22 @@ async fn requests_share_a_transaction_by_its_token() {
 }
 
 #[tokio::test]
+async fn a_function_with_its_own_transaction_timeout_does_not_restart_the_clock() {
+    let folder = Folder::new("transaction-clock");
+    let server = crate::users::start(&folder);
+    let client = server.connect().await;
+    let create = "CREATE FUNCTION lenient() RETURNS int LANGUAGE sql SET transaction_timeout = '1h' AS 'SELECT 1'";
+    client.batch_execute(create).await.expect(create);
+    let steps = "SELECT lenient(); SELECT pg_sleep(0.05);".repeat(40);
+    let sql = format!("BEGIN; SET LOCAL transaction_timeout = 500; {steps} COMMIT");
+    let failure = client
+        .batch_execute(&sql)
+        .await
+        .expect_err("it is too slow");
+    assert_eq!(failure.code().expect("a code").code(), "25P04");
+}
+
+#[tokio::test]
 async fn transaction_timeout_ends_a_session_whether_it_runs_or_waits() {
     let folder = Folder::new("transaction-timeout");
     let server = crate::users::start(&folder);

@@ -17,6 +17,8 @@ const IDLE_PAUSE_NS_MIN: u64 = 20_000_000;
 /// The task that enforces one value of the setting. Dropping it ends the task.
 pub(super) struct Watch {
     limit_ns: u64,
+    /// Since when the session has had a limit, in microseconds since 1970.
+    set_us: i64,
     task: AbortHandle,
 }
 
@@ -26,7 +28,8 @@ impl Drop for Watch {
     }
 }
 
-/// Starts, replaces or ends the task if the setting has changed. The time of an open transaction then counts from now.
+/// Starts, replaces or ends the task if the setting has changed. The time of an open transaction counts from now
+/// only if it had no limit. Otherwise each call of a function with its own value would restart the clock.
 pub(super) fn follow(
     watch: &mut Option<Watch>,
     wanted_ns: Option<u64>,
@@ -34,13 +37,14 @@ pub(super) fn follow(
     id: SessionId,
 ) {
     if wanted_ns != watch.as_ref().map(|own| own.limit_ns) {
-        *watch = wanted_ns.map(|limit_ns| start(worker.clone(), id, limit_ns));
+        let earlier_us = watch.as_ref().map(|own| own.set_us);
+        let set_us = earlier_us.unwrap_or_else(|| now_us(&worker.node.clock));
+        *watch = wanted_ns.map(|limit_ns| start(worker.clone(), id, limit_ns, set_us));
     }
 }
 
-fn start(worker: Rc<Worker>, id: SessionId, limit_ns: u64) -> Watch {
+fn start(worker: Rc<Worker>, id: SessionId, limit_ns: u64, set_us: i64) -> Watch {
     let runtime = worker.runtime.clone();
-    let set_us = now_us(&worker.node.clock);
     let (watching, task) = abortable(async move {
         let (node, runtime) = (&worker.node, &worker.runtime);
         while let Some(activity) = node.sessions.activity(id) {
@@ -61,5 +65,9 @@ fn start(worker: Rc<Worker>, id: SessionId, limit_ns: u64) -> Watch {
         }
     });
     runtime.spawn(Box::pin(watching.map(drop)));
-    Watch { limit_ns, task }
+    Watch {
+        limit_ns,
+        set_us,
+        task,
+    }
 }
