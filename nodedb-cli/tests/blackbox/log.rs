@@ -169,6 +169,32 @@ fn the_error_of_a_url_with_a_key_is_logged_without_it() {
 }
 
 #[test]
+fn a_failed_statement_that_may_pass_a_secret_is_logged_without_values() {
+    let lines = logged(&[], async |server, _| {
+        let client = server.connect().await;
+        let table = "CREATE TABLE accounts (name text NOT NULL, password text, token uuid)";
+        client.batch_execute(table).await.expect(table);
+        for sql in [
+            "INSERT INTO accounts (password) VALUES ('hush')",
+            "UPDATE accounts SET token = 'hush'",
+            "SELECT crypt(1 'hush')",
+            "SELECT nothing('postgres://ada:hush@localhost')",
+            "ALTER AUTH PROVIDER nobody JWKS 'hush'",
+        ] {
+            client.batch_execute(sql).await.expect_err(sql);
+        }
+    });
+    let failed = Vec::from_iter(lines.iter().filter(|own| own["code"].is_string()));
+    assert_eq!(failed.len(), 5, "{lines:#?}");
+    assert_eq!(
+        failed[0]["statement"],
+        "INSERT INTO accounts (password) VALUES ($1)"
+    );
+    assert_eq!(failed[1]["message"], "invalid input syntax for type uuid");
+    assert!(!format!("{lines:?}").contains("hush"), "{lines:#?}");
+}
+
+#[test]
 fn a_flood_is_counted_and_hides_no_other_line() {
     const FLOOD: u64 = 200;
     let lines = logged(&[], async |server, _| {

@@ -1,7 +1,5 @@
 //! The lines that a session writes to the server's log. No text of a client gets there with a secret.
 
-use std::borrow::Cow;
-
 use nodedb_bridge::budget::log::Author;
 use nodedb_query::settings::log::SessionLog;
 use nodedb_sql::normalize::without_constants_or_comments;
@@ -17,7 +15,7 @@ pub const ASKED: &str = "nodedb::asked";
 /// Most bytes of a statement that are searched for secrets.
 const SEARCHED_BYTES_MAX: usize = 16 * SHOWN_BYTES_MAX;
 /// A statement that contains one of these may pass a secret of the application, as in `crypt('…', hash)`.
-const SIGNS_OF_SECRETS: [&str; 9] = [
+const SIGNS_OF_SECRETS: [&str; 10] = [
     "passw",
     "secret",
     "token",
@@ -26,6 +24,7 @@ const SIGNS_OF_SECRETS: [&str; 9] = [
     "api_key",
     "apikey",
     "credential",
+    "jwks",
     "://",
 ];
 
@@ -78,9 +77,9 @@ impl Log<'_> {
 
     /// Returns the texts of a statement and of its parameters. If it may pass a secret, both lack all values.
     fn redacted(&self, statement: &str, parameters: Option<&[Value]>) -> (String, Option<String>) {
-        let searched = &statement[..statement.floor_char_boundary(SEARCHED_BYTES_MAX)];
-        let (shown, lower) = (without_secrets(searched), searched.to_ascii_lowercase());
-        if SIGNS_OF_SECRETS.iter().any(|sign| lower.contains(sign)) {
+        let searched = searched(statement);
+        let shown = without_secrets(searched);
+        if may_pass_secret(searched) {
             return (without_constants_or_comments(&shown), None);
         }
         let bytes_max = self.wanted.parameter_bytes_max.unwrap_or(SHOWN_BYTES_MAX);
@@ -118,19 +117,22 @@ impl Log<'_> {
 
     pub fn failure(&self, statement: &str, failure: &Failure) {
         let (session, user, code) = (self.session, self.user, failure.sqlstate());
-        // A long text is not searched to its end, so its message counts as secret too.
-        let shown = match statement.floor_char_boundary(SEARCHED_BYTES_MAX) {
-            end if end < statement.len() => {
-                Cow::Owned(without_secrets(&statement[..end]).into_owned())
+        let (shown, _) = self.redacted(statement, None);
+        let has_secret = may_pass_secret(searched(statement));
+        let message = cut(failure.message());
+        let message = match failure.code() {
+            // It quotes what stands there. A long text is not searched to its end, so its message counts as secret too.
+            SqlState::SyntaxError if has_secret || shown != statement => "syntax error",
+            // A data exception quotes the value.
+            _ if has_secret && code.starts_with("22") => {
+                let before = message.split('"').next().unwrap_or_default();
+                before.trim_end_matches([':', ' '])
             }
-            _ => without_secrets(statement),
+            _ => message,
         };
-        let message = match (&shown, failure.code()) {
-            // It quotes what stands there.
-            (Cow::Owned(_), SqlState::SyntaxError) => "syntax error",
-            _ => cut(failure.message()),
-        };
-        let detail = failure.detail().filter(|_| !self.wanted.is_terse).map(cut);
+        // A detail can have a whole row. That of the server's own failure has the cause.
+        let has_detail = !self.wanted.is_terse && (!has_secret || is_of_server(failure.code()));
+        let detail = failure.detail().filter(|_| has_detail).map(cut);
         let statement = (!self.wanted.omits_failed_statements).then(|| cut(&shown));
         self.author.logs(|| {
             if is_of_server(failure.code()) {
@@ -154,6 +156,16 @@ impl Log<'_> {
             }
         });
     }
+}
+
+/// The part of a statement that is searched for secrets.
+fn searched(statement: &str) -> &str {
+    &statement[..statement.floor_char_boundary(SEARCHED_BYTES_MAX)]
+}
+
+fn may_pass_secret(text: &str) -> bool {
+    let lower = text.to_ascii_lowercase();
+    SIGNS_OF_SECRETS.iter().any(|sign| lower.contains(sign))
 }
 
 /// Failures that an operator should look at.
