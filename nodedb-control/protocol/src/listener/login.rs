@@ -2,8 +2,8 @@
 //!
 //! While the superuser has no password, the local clients of root and of the server's own user of the operating system are
 //! trusted ([`super::local_user`]). One that names a role without a password gets that role, and one that gives an unknown
-//! name gets the superuser. Every other client needs a role's password or a certificate ([`crate::client_certificate`]).
-//! An unknown user is asked for a password too, so clients cannot probe for names.
+//! name other than `token` gets the superuser. Every other client needs a role's password or a certificate
+//! ([`crate::client_certificate`]). An unknown user is asked for a password too, so clients cannot probe for names.
 //!
 //! After failed logins, all answers to that address or IPv6 network are delayed. The delay grows with each failure.
 //! The Unix socket counts as an address of its own. A client with the right password is not evicted during the delay (B2).
@@ -292,7 +292,9 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
         return admit(node, Credential::Certificate, role).map(Demand::Nothing);
     }
     let password = password.flatten();
-    if is_open && password.is_none() {
+    // The client means the rights of a token, so it must not become the superuser.
+    let means_token = user == access_token::USER && found.is_none();
+    if is_open && password.is_none() && !means_token {
         return admit(node, Credential::LocalUser, found.unwrap_or(owner)).map(Demand::Nothing);
     }
     // The same after a restart and in each Raft group, as a user's own is.
