@@ -196,6 +196,10 @@ impl Planes {
         set_capacities(&node, &data_dir);
         let _ = node.ledger.setup.set(ledger);
         connect_consumers(&node, config, log_hold, is_fork);
+        // Also a follower, because it logs end users in.
+        if data_dir.manifest.restored {
+            node.sessions.consumers.held.hold(template.database);
+        }
         let traces = crate::traces::start(&config.traces, &node)?;
         connect_files(&node, is_fork);
         connect_listeners(&node, setup);
@@ -307,9 +311,6 @@ impl Planes {
             run: random_word()?,
         };
         let _ = node.sync.origin.set(origin);
-        if self.data_dir.manifest.restored {
-            node.sessions.consumers.held.hold(source.database);
-        }
         let jobs = events.schedule(scheduler(config, node, self.pool.clone()));
         self.events = Some((events, jobs));
         let losses = self.backups.losses.clone();

@@ -9,7 +9,6 @@ use nodedb_transaction::catalog::model::invalid;
 use nodedb_transaction::catalog::object::{AuthProvider, Kind, Object};
 use nodedb_transaction::catalog::stream;
 use nodedb_transaction::node::ledger::PRIVACY_VERSION;
-use nodedb_transaction::persist::restored;
 use nodedb_types::access::{Access, Part};
 use nodedb_types::limits::KEY_SET_BYTES_MAX;
 use nodedb_types::role::{Right, Role};
@@ -77,24 +76,22 @@ pub async fn run(
                 roles: Vec::new(),
                 role_claim: "role".to_owned(),
                 is_enabled: true,
+                enabled_in_copy: ddl.worker().node.sessions.consumers.held.database(),
                 // It belongs to the built-in superuser, so it never passes to an ordinary role.
                 access: Access::default(),
             };
-            let id = blank.id;
             super::insert(ddl, configured(ddl, blank, *clauses, stop).await?).await?;
-            restored::resume(ddl.worker(), id).await?;
         }
         EndUserStatement::AlterProvider { name, clauses } => {
             let name = RelationName::new("", fold(&name)?);
             if let Object::AuthProvider(old) =
                 owned::require_own(ddl, Kind::AuthProvider, &name, stop).await?
             {
-                let (id, enables) = (old.id, clauses.is_enabled == Some(true));
-                let new = configured(ddl, Arc::unwrap_or_clone(old), *clauses, stop).await?;
-                super::replace(ddl, new).await?;
-                if enables {
-                    restored::resume(ddl.worker(), id).await?;
+                let mut own = Arc::unwrap_or_clone(old);
+                if clauses.is_enabled == Some(true) {
+                    own.enabled_in_copy = ddl.worker().node.sessions.consumers.held.database();
                 }
+                super::replace(ddl, configured(ddl, own, *clauses, stop).await?).await?;
             }
         }
         EndUserStatement::Budget {

@@ -5,7 +5,8 @@
 //! `ALTER CONSUMER … RESUME` releases one consumer, and `ALTER AUTH PROVIDER … ENABLE` one provider.
 //! Incremental views and asynchronous triggers go on: they only complete what the backup has committed.
 //!
-//! The manifest of the data directory says that it is a copy. `persist::restored` stores what was resumed.
+//! The manifest of the data directory says that it is a copy. `persist::restored` stores what was resumed. The
+//! release of a provider is part of its definition, so it commits with its transaction.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -60,7 +61,10 @@ impl HeldJobs {
 
     /// Whether a provider accepts tokens. A restored copy accepts those of the original's end users only when it is told to.
     pub fn admits(&self, provider: &AuthProvider) -> bool {
-        provider.is_enabled && !self.awaits_release(provider.id)
+        provider.is_enabled
+            && self
+                .database()
+                .is_none_or(|id| provider.enabled_in_copy == Some(id))
     }
 
     fn awaits_release(&self, id: CollectionId) -> bool {

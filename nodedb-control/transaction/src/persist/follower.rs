@@ -68,6 +68,12 @@ async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result
         }
         *read_at = at;
     }
+    if since.is_none() || cluster.replica.changed(system::COUNTERS) > before {
+        // If this is dropped or fails, the next call reads all again.
+        let at = read_at.take();
+        super::restored::read(worker).await?;
+        *read_at = at;
+    }
     if closed > before && cluster.replica.changed(system::SEQUENCE_VALUES) > before {
         // If this is dropped or fails, the next call reads all again.
         let at = read_at.take();

@@ -20,9 +20,8 @@ pub fn row(database: u64, id: CollectionId) -> Vec<Value> {
     vec![Value::Text(name), Value::Int8(1)]
 }
 
-/// Releases the jobs of a restored node that were resumed before this startup. It logs a message if other jobs are still
-/// held back.
-pub(super) async fn load(worker: &Worker) -> Result<()> {
+/// Releases the jobs of a restored node that the stored rows name.
+pub(super) async fn read(worker: &Worker) -> Result<()> {
     let held = &worker.node.sessions.consumers.held;
     let Some(prefix) = held.database().map(prefix) else {
         return Ok(());
@@ -34,7 +33,14 @@ pub(super) async fn load(worker: &Worker) -> Result<()> {
             held.release(CollectionId(id));
         }
     }
-    if held.database().is_some() {
+    Ok(())
+}
+
+/// Releases the jobs of a restored node that were resumed before this startup. It logs a message if other jobs are still
+/// held back.
+pub(super) async fn load(worker: &Worker) -> Result<()> {
+    read(worker).await?;
+    if worker.node.sessions.consumers.held.database().is_some() {
         tracing::warn!(
             "this is a restored copy: schedules, webhooks, embeddings, subscriptions, peers, auth providers and retention are paused until RESUME JOBS"
         );

@@ -27,6 +27,8 @@ pub struct AuthProvider {
     pub role_claim: String,
     /// A disabled provider accepts no token. The copies of a database begin so.
     pub is_enabled: bool,
+    /// The id of the restored data directory in which it was created or enabled before `RESUME JOBS`.
+    pub enabled_in_copy: Option<u64>,
     pub access: Access,
 }
 
@@ -80,6 +82,10 @@ fn encode<'a>(own: &'a AuthProvider, definition: &mut Map<String, Json>) -> &'a 
         },
     ];
     definition.extend(members.map(|(name, value)| (name.to_owned(), value)));
+    definition.extend(
+        own.enabled_in_copy
+            .map(|id| ("enabled_in_copy".to_owned(), json!(id))),
+    );
     ""
 }
 
@@ -99,6 +105,7 @@ fn decode(stored: Stored<'_>) -> Option<Object> {
         roles: roles.collect::<Option<_>>()?,
         role_claim: text("role_claim")?,
         is_enabled: stored.definition["enabled"] != false,
+        enabled_in_copy: stored.definition["enabled_in_copy"].as_u64(),
         id: stored.id,
         name: stored.name,
         access: stored.access,
