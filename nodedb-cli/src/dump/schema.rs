@@ -404,7 +404,10 @@ impl Definitions {
         self.tables.retain(|table| !left.contains(table.text(0)));
         let is_kept =
             |row: &Row, tables: &[usize]| tables.iter().all(|at| !left.contains(row.text(*at)));
-        self.constraints.retain(|c| is_kept(c, &[0, 5]));
+        let own_functions = BTreeSet::from(["prometheus_series_id".to_owned()]);
+        let is_portable = |c: &Row| c.text(1) != "c" || !mentions(c.text(3), &own_functions);
+        self.constraints
+            .retain(|c| is_kept(c, &[0, 5]) && is_portable(c));
         let is_btree = |index: &Row| index.text(2).contains(" USING btree ");
         // PostgreSQL would take the name of a document's field for that of a column.
         let engines = self.engines.iter();

@@ -128,6 +128,15 @@ async fn an_id_belongs_to_its_labels() {
         let sql = format!("UPDATE prometheus.series SET {change}");
         assert_eq!(outcome(&owner, &sql).await, code, "{change}");
     }
+    // PostgreSQL lacks the function of the check.
+    let url = format!("postgres://nodedb@{}/nodedb", server.pg);
+    let mut dump = std::process::Command::new(env!("CARGO_BIN_EXE_ndb"));
+    let dump = dump.args(["dump", "--postgres", "--url", &url]).output();
+    let dump = crate::import::text(&dump.expect("it runs").stdout);
+    assert!(
+        dump.contains("CREATE TABLE prometheus.series") && !dump.contains("prometheus_series_id"),
+        "{dump}"
+    );
 }
 
 #[tokio::test]

@@ -11,8 +11,8 @@ use crate::catalog::file_set::Entry;
 
 /// The cluster version that introduced tablespaces, file sets and their system tables.
 pub const LAKE_VERSION: u16 = 7;
-/// The cluster version that introduced encrypted file sets, the options of `Sharing`, disabled auth providers, and
-/// objects whose secrets are not set.
+/// The cluster version that introduced encrypted file sets, the options of `Sharing`, disabled auth providers,
+/// objects whose secrets are not set, and the function `prometheus_series_id`.
 pub const PRIVACY_VERSION: u16 = 10;
 
 /// What the server tells the ledger at startup.

@@ -13,6 +13,7 @@ use nodedb_expr::function::datetime::add_interval;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::Modes;
+use nodedb_transaction::node::ledger::PRIVACY_VERSION;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::name::RelationName;
@@ -125,12 +126,23 @@ impl Tables {
         }
         if catalog.collection(&self.series).is_none() {
             // Without the check, a role could take the id of a series that a row policy keeps it from writing.
-            all.extend([
+            // A node of an earlier version lacks its function, and may still become the leader.
+            let cluster = session.worker().node.cluster();
+            let table = if cluster.is_none_or(|own| own.replica.active_version() >= PRIVACY_VERSION)
+            {
                 sql!(
                     "CREATE TABLE {} (id uuid PRIMARY KEY, name text NOT NULL, labels jsonb NOT NULL, \
                      CHECK (id = pg_catalog.prometheus_series_id(name, labels)))",
                     series
-                ),
+                )
+            } else {
+                sql!(
+                    "CREATE TABLE {} (id uuid PRIMARY KEY, name text NOT NULL, labels jsonb NOT NULL)",
+                    series
+                )
+            };
+            all.extend([
+                table,
                 sql!("CREATE INDEX ON {} (name)", series),
                 sql!("CREATE INDEX ON {} USING gin (labels)", series),
             ]);
