@@ -8,6 +8,10 @@ use std::path::Path;
 
 const FILE: u32 = 0o600;
 const FOLDER: u32 = 0o700;
+/// The mode of a new folder above a tablespace. Others can pass through it, so that `group_read` works whenever it is set.
+const PASSAGE: u32 = 0o711;
+/// The folders that belong to a tablespace: its own, a writer's and a file set's.
+const TABLESPACE_LEVELS: usize = 3;
 const GROUP_READS: u32 = 0o040;
 const GROUP_ENTERS: u32 = 0o050;
 /// With this bit, a folder gives its group to new files. The operator sets it.
@@ -34,15 +38,22 @@ fn mode_of(path: &Path) -> io::Result<u32> {
     Ok(fs::metadata(path)?.permissions().mode() & 0o7777)
 }
 
-/// Like [`create_folders`], and makes the new names durable. With `group_reads`, the group can enter the new folders,
-/// whatever the umask is.
+/// Creates the folder of a file set and the missing ones above it, and makes the new names durable. With `group_reads`, the
+/// group can enter the new folders, whatever the umask is.
 pub(crate) fn create_durably(path: &Path, group_reads: bool) -> io::Result<()> {
+    create_level(path, 0, group_reads)
+}
+
+/// Creates the folder that is `level` folders above that of a file set.
+fn create_level(path: &Path, level: usize, group_reads: bool) -> io::Result<()> {
     let Some(parent) = path.parent().filter(|_| !path.is_dir()) else {
         return Ok(());
     };
-    create_durably(parent, group_reads)?;
+    create_level(parent, level + 1, group_reads)?;
     create_folders(path)?;
-    if group_reads {
+    if level >= TABLESPACE_LEVELS {
+        fs::set_permissions(path, Permissions::from_mode(mode_of(path)? | PASSAGE))?;
+    } else if group_reads {
         let_group_enter(path)?;
     }
     File::open(parent)?.sync_all()
