@@ -469,6 +469,12 @@ async fn import_file(import: Import) -> Result<Exit> {
     if followed.is_none() && (import.follow || import.finish) {
         wrong_import("--follow and --finish need a source such as postgres://user@host/name")
     }
+    let source = import.file.to_string_lossy();
+    let is_address = source.contains("://") || source.contains("password=");
+    if is_address && !transfer::is_url(&source) && !import.file.exists() {
+        // The message must not repeat a password.
+        wrong_import("the source must be a file, or a URL such as postgres://user@host/name")
+    }
     let data_dir = Path::new(DATA_DIR);
     let into = match (&import.into, transfer::is_database(&import.file)) {
         (Some(into), false) => into.clone(),

@@ -7,7 +7,7 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::item::secret::{HIDDEN, Secret};
+use super::item::secret::{HIDDEN, Secret, public_url};
 use super::item::{Item, Kind};
 use super::{Dump, Gap, Object, Script, ask, literal, quoted};
 
@@ -103,10 +103,19 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
         let [issuer, audience, claim] = [1, 2, 3].map(|at| literal(row.text(at)));
         let object = Object::new("AUTH PROVIDER", &name);
         let secret = Secret::new(&object, "SECRET", row.text(5));
-        let clauses = |secret: &str| {
-            let keys = row
-                .field(4)
-                .map_or_else(|| secret.to_owned(), |set| format!("JWKS {}", literal(set)));
+        let (whole, public) = (row.text(4), public_url(row.text(4)));
+        let url = Secret::new(
+            &object,
+            "URL PARAMETERS",
+            if whole == public { "" } else { whole },
+        );
+        let (written, compared) = if row.field(4).is_some() {
+            let set = url.written(dump).unwrap_or_else(|| literal(&public));
+            (format!("JWKS {set}"), format!("JWKS {}", literal(&public)))
+        } else {
+            (secret.clause(dump), format!("SECRET {HIDDEN}"))
+        };
+        let clauses = |keys: &str| {
             format!("ISSUER {issuer} AUDIENCE {audience} {keys} ROLES ({roles}) ROLE CLAIM {claim}")
         };
         let state = if dump.is_for_plan() && row.text(8) == "t" {
@@ -114,12 +123,13 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
         } else {
             " DISABLE"
         };
-        let item = object.created(Kind::AuthProvider, &(clauses(&secret.clause(dump)) + state));
-        let (sql, item) = (
-            item.sql.clone(),
-            item.compared_by(&clauses(&format!("SECRET {HIDDEN}"))),
-        );
-        let items = [Some(item), secret.item(|text| format!("SECRET {text}"))];
+        let item = object.created(Kind::AuthProvider, &(clauses(&written) + state));
+        let (sql, item) = (item.sql.clone(), item.compared_by(&clauses(&compared)));
+        let items = [
+            Some(item),
+            secret.item(|text| format!("SECRET {text}")),
+            url.item(|text| format!("JWKS {text}")),
+        ];
         out.comment(
             "Remove DISABLE, or run ALTER AUTH PROVIDER … ENABLE, to let its users log in.",
         )?;

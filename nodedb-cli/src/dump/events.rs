@@ -23,8 +23,8 @@ const GROUPS: &str = "SELECT quote_ident(name), kind, concat_ws('.', quote_ident
 /// The name, the timing, the options, and the statement.
 const SCHEDULES: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(name), timing, concat_ws(', ', \
      'missed = ' || quote_literal(missed), 'timeout = ' || quote_literal(timeout::text), 'history = ' || history, \
-     'search_path = ' || quote_literal(search_path), 'owner = ' || quote_literal(owner)), statement, \
-     next_run IS NULL FROM pg_catalog.ndb_schedules ORDER BY 1";
+     'search_path = ' || quote_literal(search_path), 'owner = ' || quote_literal(owner)), statement \
+     FROM pg_catalog.ndb_schedules ORDER BY 1";
 const PAUSED_GROUPS: &str = "SELECT quote_ident(name) FROM pg_catalog.ndb_consumers WHERE kind = 'group' AND state = 'paused' ORDER BY 1";
 const PAUSED_WEBHOOKS: &str =
     "SELECT name FROM pg_catalog.ndb_consumers WHERE kind = 'webhook' AND state = 'paused'";
@@ -73,9 +73,7 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
         let clauses = format!("{timing} WITH ({options}) AS {statement}");
         let item = Object::new("SCHEDULE", name).created(Kind::Schedule, &clauses);
         out.consumers.define(Gap::After, item)?;
-        if schedule.text(4) == "t" {
-            pause(name, "schedule", &mut out.consumers)?;
-        }
+        pause_copy(name, "schedule", &mut out.consumers)?;
     }
     Ok(out)
 }
@@ -83,6 +81,12 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
 /// Writes the statement that pauses a consumer. That is a state, and not an item of the schema.
 pub fn pause(name: &str, kind: &str, out: &mut Script) -> Result<()> {
     out.command(Gap::After, &format!("ALTER CONSUMER {name} ({kind}) PAUSE"))
+}
+
+/// Pauses a consumer that acts on other systems, because the copy may be meant for tests.
+fn pause_copy(name: &str, kind: &str, out: &mut Script) -> Result<()> {
+    out.comment("Remove the next statement, or run ALTER CONSUMER … RESUME, to let it run.")?;
+    pause(name, kind, out)
 }
 
 /// Makes the item of a consumer depend on its source. `kind` is `TOPIC` or `STREAM`.
@@ -139,7 +143,10 @@ async fn write_webhooks(client: &Client, dump: &Dump, out: &mut Script) -> Resul
         out.define_by(Gap::None, &sql, items.into_iter().flatten())?;
         out.set_owner(Gap::None, &object, &owner)?;
         out.command(Gap::After, "COMMIT")?;
-        if paused.iter().any(|row| row.text(0) == webhook.text(0)) {
+        // In a dump of the schema, a webhook has no URL to call.
+        if !dump.schema_only {
+            pause_copy(&name, "webhook", out)?;
+        } else if paused.iter().any(|row| row.text(0) == webhook.text(0)) {
             pause(&name, "webhook", out)?;
         }
     }

@@ -45,8 +45,15 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
         }
         Kind::Extension => vec![by(format!("ALTER EXTENSION {name} SET SCHEMA {body}"))],
         Kind::Sequence => vec![by(format!("ALTER SEQUENCE {name} {body}"))],
-        Kind::Webhook | Kind::AuthProvider => {
-            vec![by(format!("ALTER {} {body}", new.key))]
+        Kind::Webhook => vec![by(format!("ALTER {} {body}", new.key))],
+        Kind::AuthProvider => {
+            // The body lacks the secret parameters of the URL, so a URL that is the same is left alone.
+            let same = key_set(body).filter(|own| key_set(&old.body) == Some(*own));
+            let clauses = same.map_or_else(
+                || body.to_string(),
+                |own| body.replacen(&format!(" JWKS {own}"), "", 1),
+            );
+            vec![by(format!("ALTER {} {clauses}", new.key))]
         }
         Kind::Model => {
             let resets = old.body.contains("send_dimensions") && !body.contains("send_dimensions");
@@ -311,4 +318,11 @@ fn change_identity(old: &Item, new: &Item, verdict: &Verdict) -> Option<Way> {
             .map(|(_, sql)| Step::on(new, sql, verdict.clone()))
             .collect(),
     )
+}
+
+/// Returns the literal after `JWKS` in the clauses of an auth provider.
+fn key_set(clauses: &str) -> Option<&str> {
+    let tokens = crate::split::tokens(clauses);
+    let texts = tokens.filter(|own| !own.is_blank()).map(|own| own.text);
+    texts.skip_while(|own| *own != "JWKS").nth(1)
 }

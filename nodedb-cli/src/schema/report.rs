@@ -58,6 +58,7 @@ pub fn without_secrets(sql: &str) -> String {
             && (last[1] == "SECRET"
                 || is_of_webhook && last[1] == "URL"
                 || is_of_model && last == ["api_key", "="]
+                || last[1] == "JWKS" && public_url(token.text) != token.text
                 || is_of_model && last == ["url", "="] && public_url(token.text) != token.text);
         shown.push_str(if is_secret { "<hidden>" } else { token.text });
         if !token.is_blank() {

@@ -1,9 +1,10 @@
 //! Makes `pg_dump` fail if its output would lack something (C1). It knows only PostgreSQL's objects, and a job that runs it
 //! sees only its exit code.
 //!
-//! Each check belongs to a step of `pg_dump`, so a dump of some tables, or without rows, fails only for what it would lose:
+//! Each check belongs to a step of `pg_dump`, so the tables and rows that a dump omits are not checked:
 //!
-//! 1. It sets the isolation of its transaction. The objects that belong to no table are checked.
+//! 1. It sets the isolation of its transaction. The objects that belong to no table are checked, also if it dumps only
+//!    some tables.
 //! 2. It locks each table that it dumps. The table's definition is checked.
 //! 3. It reads a table. The rows are checked.
 //!

@@ -74,9 +74,12 @@ impl<'a> Secret<'a> {
     }
 }
 
-/// Returns the URL of a model without the parameters that may be keys.
+/// Returns the URL of a model or a key set without the parameters that may be keys. A key set in JSON stays as it is.
 pub fn public_url(url: &str) -> String {
-    let Some((path, query)) = url.split_once('?') else {
+    let Some((path, query)) = url
+        .split_once('?')
+        .filter(|_| !url.trim_start().starts_with('{'))
+    else {
         return url.to_owned();
     };
     let is_public = |parameter: &&str| {

@@ -59,6 +59,20 @@ async fn wait_for_modes(client: &Client, modes: [u32; 2]) {
 }
 
 #[tokio::test]
+async fn the_folders_above_a_tablespace_do_not_keep_its_group_out() {
+    let folder = Folder::new("modes-above");
+    let (server, above) = (start(&folder, "data", &[]), folder.path().join("above"));
+    let sql = format!(
+        "CREATE TABLE a AS SELECT 1 AS n; CREATE TABLESPACE lake LOCATION 'file://{}/lake'; ALTER TABLE a SET TABLESPACE lake",
+        above.display()
+    );
+    run(&server.connect().await, &sql).await;
+    let mode = fs::metadata(&above).expect("a folder").permissions().mode();
+    assert_eq!(mode & 0o777, 0o711);
+    assert_eq!(deviating(&above.join("lake"), [0, 0]), [] as [PathBuf; 0]);
+}
+
+#[tokio::test]
 async fn files_are_private_unless_a_tablespace_lets_the_group_read() {
     let folder = Folder::new("modes");
     let (server, at) = (start(&folder, "data", &[]), folder.path().display());
@@ -284,6 +298,8 @@ async fn a_copy_begins_with_its_peers_and_providers_disabled() {
     );
     succeeds(&folder, "restore backup --data-dir restored");
     let restored = start(&folder, "restored", &[]);
+    let undone = "BEGIN; ALTER AUTH PROVIDER login ENABLE; ROLLBACK";
+    run(&restored.connect().await, undone).await;
     assert_eq!(enabled(&restored, "nodedb"), "0");
     run(
         &restored.connect().await,
@@ -292,6 +308,50 @@ async fn a_copy_begins_with_its_peers_and_providers_disabled() {
     .await;
     restored.kill();
     assert_eq!(enabled(&start(&folder, "restored", &[]), "nodedb"), "1");
+}
+
+#[tokio::test]
+async fn a_loaded_dump_begins_with_its_webhooks_and_schedules_paused() {
+    let folder = Folder::new("copy-paused");
+    let (server, client) = with_secrets(&folder).await;
+    run(&client, "CREATE SCHEDULE daily EVERY '1 day' AS SELECT 1").await;
+    succeeds(
+        &folder,
+        &format!("dump whole.sql {}", url(&server, "nodedb")),
+    );
+    succeeds(&folder, &format!("load whole.sql {}", url(&server, "copy")));
+    let paused = "SELECT string_agg(name, ' ' ORDER BY name) AS names FROM ndb_consumers WHERE state = 'paused'";
+    fs::write(folder.path().join("query"), paused).expect("a file");
+    let query = format!(
+        "sql --url ndb://{}/copy --format csv -f query",
+        server.native
+    );
+    assert_eq!(succeeds(&folder, &query), "names\ndaily w\n");
+}
+
+#[tokio::test]
+async fn the_key_in_a_url_is_not_shown_and_a_plan_keeps_it() {
+    let folder = Folder::new("url-secrets");
+    let server = start(&folder, "data", &["--outbound-allow", "127.0.0.1"]);
+    let (client, own, target) = (server.connect().await, server.http, url(&server, "nodedb"));
+    let keys = format!("http://{own}/keys?v=1&apikey=hush");
+    let provider = format!(
+        "CREATE ROLE app; CREATE AUTH PROVIDER p ISSUER 'i' AUDIENCE 'a' JWKS '{keys}' ROLES (app)"
+    );
+    run(&client, &provider).await;
+    succeeds(&folder, &format!("dump --schema-only schema.sql {target}"));
+    let file = folder.path().join("schema.sql");
+    let schema = fs::read_to_string(&file).expect("a dump");
+    assert!(schema.contains("/keys?v=1'"), "{schema}");
+    fs::write(&file, schema.replace("AUDIENCE 'a'", "AUDIENCE 'b'")).expect("a file");
+    succeeds(&folder, &format!("schema apply {target}"));
+    let stored = value(&client, "SELECT audience || jwks FROM ndb_auth_providers").await;
+    assert_eq!(stored, format!("b{keys}"));
+    let (is_good, said) = ndb(
+        &folder,
+        &format!("import postgress://u:hush@{own}/d {target}"),
+    );
+    assert!(!is_good && !said.contains("hush"), "{said}");
 }
 
 #[tokio::test]
