@@ -17,10 +17,10 @@ use super::schema::{Task, boxed};
 /// The command in the audit log.
 const TAG: &str = "UPGRADE";
 
-/// Converts all databases, if that is due. A failure does not stop the start (N1), and the next start tries again.
+/// Converts all databases, if that is due. A database that fails does not stop the start (N1). The next start tries again.
 pub fn convert(worker: &Rc<Worker>) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(async move {
-        if !persist::upgrade::is_due(worker).await? {
+        if !persist::upgrade::begin(worker).await? {
             return Ok(());
         }
         let mut is_done = true;

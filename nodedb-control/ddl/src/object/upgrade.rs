@@ -7,7 +7,7 @@
 //! | stored no record of what a definition uses | the record is made |
 //! | had other results for some functions | the indexes that store such a result are computed again |
 //!
-//! Each step can run twice. `nodedb_transaction::persist::upgrade` knows whether they are due.
+//! `nodedb_transaction::persist::upgrade` knows which steps are due.
 
 use std::sync::Arc;
 
@@ -17,6 +17,8 @@ use nodedb_sql::normalize::pieces;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::body::BodyNames;
 use nodedb_transaction::catalog::object::Object;
+use nodedb_transaction::catalog::system::COUNTERS;
+use nodedb_transaction::persist::upgrade::texts_key;
 use nodedb_types::{Collection, RelationName, Result, RoleId};
 
 use super::recorded;
@@ -44,36 +46,40 @@ const COLLATED_FUNCTIONS: [&str; 10] = [
 struct Respelling(Vec<&'static str>);
 
 impl Respelling {
-    /// `has_declarations` says that the text begins with the variables of PL/pgSQL.
-    fn of(&self, text: &str, mut has_declarations: bool) -> String {
+    fn of(&self, text: &str, is_plpgsql: bool) -> String {
         let all = Vec::from_iter(pieces(text));
-        let mut shown = all.iter().filter(|own| !own.is_blank).skip(1);
-        let (mut respelled, mut before) = (String::new(), None);
+        let mut following = all.iter().filter(|own| !own.is_blank).skip(1);
+        let mut respelled = String::new();
+        // The last three pieces in lower case, and for each open parenthesis whether it is that of a `CAST`.
+        let (mut before, mut casts) = (<[String; 3]>::default(), Vec::new());
+        let mut is_declaring = false;
         for piece in &all {
             if piece.is_blank {
                 respelled += piece.text;
                 continue;
             }
-            let after = shown.next().map_or("", |own| own.text);
-            let follows = |word: &str| {
-                before.is_some_and(|(own, _): (&str, _)| own.eq_ignore_ascii_case(word))
+            let is_type = match before.each_ref().map(String::as_str) {
+                [_, ":", ":"] => true,
+                [_, _, "as"] => casts.last() == Some(&true),
+                [_, ";" | "declare", _] | [";" | "declare", _, "constant"] => is_declaring,
+                _ => false,
             };
-            has_declarations &= !follows("begin");
-            let is_type = follows(":")
-                || follows("as") && after == ")"
-                || has_declarations
-                    && before.is_some_and(|(_, is_word)| is_word)
-                    && !follows("declare");
-            let names = |own: &&str| own.eq_ignore_ascii_case(piece.text.trim_matches('"'));
-            if is_type && after != "." && self.0.iter().any(names) {
+            let is_qualifier = following.next().is_some_and(|own| own.text == ".");
+            let lower = piece.text.to_lowercase();
+            if is_type && !is_qualifier && self.0.contains(&lower.trim_matches('"')) {
                 respelled += "public.";
             }
-            if piece.is_word && !piece.text.is_ascii() {
-                respelled += &piece.text.to_lowercase();
-            } else {
-                respelled += piece.text;
+            let is_folded = piece.is_word && !piece.text.is_ascii();
+            respelled += if is_folded { &lower } else { piece.text };
+            match lower.as_str() {
+                "(" => casts.push(before[2] == "cast"),
+                ")" => _ = casts.pop(),
+                "declare" => is_declaring = is_plpgsql,
+                "begin" => is_declaring = false,
+                _ => {}
             }
-            before = Some((piece.text, piece.is_word));
+            before.rotate_left(1);
+            before[2] = lower;
         }
         respelled
     }
@@ -93,6 +99,10 @@ impl Edit for Respelling {
 /// Converts the texts of all definitions in a database, and records what they use.
 pub async fn definitions(ddl: &DdlContext, stop: &mut Stop) -> Result<()> {
     let catalog = ddl.catalog();
+    let mark = texts_key(catalog.database_id());
+    if ddl.delete(COUNTERS, mark).await? == 0 {
+        return Ok(());
+    }
     let is_taken = |name: &&str| {
         let name = RelationName::from(*name);
         catalog.user_type(&name).is_some() || catalog.collection(&name).is_some()
@@ -110,7 +120,7 @@ pub async fn definitions(ddl: &DdlContext, stop: &mut Stop) -> Result<()> {
 }
 
 /// The hidden columns of a table whose indexed values may differ from what is computed now.
-fn outdated_columns(table: &Collection) -> Vec<usize> {
+fn outdated_columns(catalog: &Snapshot, table: &Collection) -> Vec<usize> {
     let has_collation = table.shown().any(|(_, own)| own.collation.is_some());
     let is_outdated = |at: &usize| {
         let column = &table.columns[*at];
@@ -119,6 +129,8 @@ fn outdated_columns(table: &Collection) -> Vec<usize> {
         column.is_hidden
             && column.is_generated
             && (has_any(&CHANGED_FUNCTIONS)
+                // Its body may call one of them.
+                || catalog.all_routines().any(|own| names.calls(&own.name))
                 || (has_collation || names.has("collate")) && has_any(&COLLATED_FUNCTIONS))
     };
     (0..table.columns.len()).filter(is_outdated).collect()
@@ -127,14 +139,15 @@ fn outdated_columns(table: &Collection) -> Vec<usize> {
 /// The tables that need [`indexes`].
 pub fn tables_with_outdated_indexes(catalog: &Snapshot) -> Vec<Arc<Collection>> {
     let all = catalog.all_collections();
-    let all = all.filter(|own| !own.is_partitioned() && !outdated_columns(own).is_empty());
+    let all = all.filter(|own| !own.is_partitioned() && !outdated_columns(catalog, own).is_empty());
     all.cloned().collect()
 }
 
 /// Computes the outdated values of a table's indexes again.
 pub async fn indexes(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Result<()> {
     let table = ddl.table(name, |_| Ok(()), stop).await?;
-    derived::recompute(ddl, &table, &outdated_columns(&table), stop).await
+    let columns = outdated_columns(&ddl.catalog(), &table);
+    derived::recompute(ddl, &table, &columns, stop).await
 }
 
 #[cfg(test)]
@@ -144,7 +157,7 @@ mod tests {
     #[test]
     fn only_unquoted_names_and_types_are_respelled() {
         let respelling = Respelling(vec!["point"]);
-        for (old, has_declarations, new) in [
+        for (old, is_plpgsql, new) in [
             (
                 "Größe > ÖL || 'Ä' || \"Ä\" -- Ä",
                 false,
@@ -166,9 +179,19 @@ mod tests {
                 true,
                 "DECLARE point public.point; BEGIN RETURN point; END",
             ),
+            (
+                "CAST((SELECT a[1:point] AS point) AS point[])",
+                false,
+                "CAST((SELECT a[1:point] AS point) AS public.point[])",
+            ),
+            (
+                "DECLARE n int := (SELECT 1 FROM t WHERE point = 1); BEGIN DECLARE p CONSTANT point; BEGIN NULL; RETURN point; END; END",
+                true,
+                "DECLARE n int := (SELECT 1 FROM t WHERE point = 1); BEGIN DECLARE p CONSTANT public.point; BEGIN NULL; RETURN point; END; END",
+            ),
         ] {
-            assert_eq!(respelling.of(old, has_declarations), new);
-            assert_eq!(respelling.of(new, has_declarations), new);
+            assert_eq!(respelling.of(old, is_plpgsql), new);
+            assert_eq!(respelling.of(new, is_plpgsql), new);
         }
     }
 }

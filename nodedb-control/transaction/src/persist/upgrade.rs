@@ -4,11 +4,14 @@
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::report::CoreReport;
-use nodedb_types::{Result, Value};
+use nodedb_types::{DatabaseId, Result, Value};
 
 use super::store;
 use crate::catalog::system::{self, COUNTERS, REPLIES};
 use crate::node::Worker;
+
+/// The value of the row from the first attempt on.
+const BEGUN: i64 = 0;
 
 fn key() -> Value {
     Value::Text("unconverted_format".to_owned())
@@ -25,9 +28,25 @@ pub(super) async fn note(worker: &Worker, reports: &[CoreReport]) -> Result<()> 
     Ok(())
 }
 
-/// Whether the definitions have to be converted.
-pub fn is_due(worker: &Worker) -> LocalBoxFuture<'_, Result<bool>> {
-    Box::pin(async move { Ok(store::get(worker, COUNTERS, &key()).await?.is_some()) })
+/// The key of a row that the conversion of a database's texts deletes. A second one would change newer definitions.
+pub fn texts_key(database: DatabaseId) -> Value {
+    Value::Text(format!("unconverted_texts {}", database.0))
+}
+
+/// Returns whether a conversion is due. The first attempt gives each database its row of [`texts_key`].
+pub fn begin(worker: &Worker) -> LocalBoxFuture<'_, Result<bool>> {
+    Box::pin(async move {
+        let Some(row) = store::get(worker, COUNTERS, &key()).await? else {
+            return Ok(false);
+        };
+        if row[1] != Value::Int8(BEGUN) {
+            let databases = worker.node.catalogs.snapshots().into_iter();
+            let keys = databases.map(|own| texts_key(own.database_id()));
+            let rows = keys.chain([key()]).map(|own| vec![own, Value::Int8(BEGUN)]);
+            store::put_all(worker, COUNTERS, &Vec::from_iter(rows)).await?;
+        }
+        Ok(true)
+    })
 }
 
 /// Stores that all definitions are converted.
