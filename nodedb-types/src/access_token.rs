@@ -32,6 +32,8 @@ pub struct AccessToken {
     pub valid_until: i64,
     /// Set if the token's sessions are restricted.
     pub restriction: Option<Restriction>,
+    /// The hash of the token of the same role whose session has created this one. Both are dropped together.
+    pub parent: Option<[u8; 32]>,
 }
 
 /// How a restricted session is limited beyond the lists that hold for all such sessions.
@@ -112,6 +114,7 @@ mod tests {
         let text = new_text(RoleId::OWNER, [1; SECRET_BYTES]);
         let token = AccessToken {
             restriction: None,
+            parent: None,
             name: "ci".to_owned(),
             hash: hash(&text),
             created: 0,

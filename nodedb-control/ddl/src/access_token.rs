@@ -4,13 +4,13 @@ use std::sync::atomic::Ordering;
 
 use futures::future::LocalBoxFuture;
 use nodedb_expr::function::add_in;
-use nodedb_transaction::node::activity::now_us;
+use nodedb_transaction::node::activity::{Activity, now_us};
 use nodedb_transaction::node::principal::Credential;
 use nodedb_transaction::random::random;
 use nodedb_types::access_token::{self, AccessToken};
 use nodedb_types::datetime::{Interval, TimeZone};
 use nodedb_types::limits::ACCESS_TOKENS_MAX;
-use nodedb_types::role::Role;
+use nodedb_types::role::{Right, Role};
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::change::{DdlContext, Outcome, duplicate, missing};
@@ -53,12 +53,26 @@ fn check_permitted(ddl: &DdlContext, role: &Role) -> Result<()> {
     }
 }
 
-/// Fails with 42501 if the session has logged in with a token that expires before `valid_until`.
+/// Fails with 42501 in the background job of a role that is no superuser. A token can create such a job, which runs on
+/// after the token has expired.
+pub(super) fn check_not_job(ddl: &DdlContext, session: &Activity, action: &str) -> Result<()> {
+    let is_job =
+        matches!(session.credential, Credential::Internal) && session.origin.client.is_none();
+    let role = ddl.worker().node.catalogs.shared().role_by_id(session.role);
+    if !is_job || role.is_some_and(|own| own.has(Right::Superuser)) {
+        return Ok(());
+    }
+    let message = format!("only a superuser's schedule or async trigger can {action}");
+    Err(Failure::new(SqlState::InsufficientPrivilege, message))
+}
+
+/// Fails with 42501 if the session has logged in with a token that expires before `valid_until`, or may stem from one.
 fn check_not_outliving(ddl: &DdlContext, valid_until: i64) -> Result<()> {
     let node = &ddl.worker().node;
     let Some(session) = node.sessions.activity(ddl.context.session) else {
         return Ok(());
     };
+    check_not_job(ddl, &session, "create a token")?;
     let Credential::Token(hash) = &session.credential else {
         return Ok(());
     };
@@ -101,7 +115,18 @@ pub fn create<'a>(
         let valid_until = expiry(created, valid_for, &ddl.context.info.inputs.style.zone)?;
         check_not_outliving(ddl, valid_until)?;
         let text = access_token::new_text(role.id, random()?);
+        let session = ddl.worker().node.sessions.activity(ddl.context.session);
+        let parent = session.and_then(|own| match own.credential {
+            Credential::Token(hash) if own.role == role.id => Some(hash),
+            _ => None,
+        });
+        // The role is locked now, so a concurrent DROP TOKEN either has committed or will see the new token.
+        if parent.is_some_and(|hash| !role.tokens.iter().any(|own| own.hash == hash)) {
+            let message = "the token of this session was dropped";
+            return Err(Failure::new(SqlState::InvalidAuthorization, message));
+        }
         role.tokens.push(AccessToken {
+            parent,
             name,
             hash: access_token::hash(&text),
             created,
@@ -132,9 +157,15 @@ pub fn drop_token<'a>(
         let Some(at) = role.tokens.iter().position(|token| token.name == name) else {
             return missing(SqlState::UndefinedObject, "token", name, if_exists);
         };
-        let dropped = role.tokens.remove(at);
+        let mut dropped = vec![role.tokens.remove(at).hash];
+        // A token comes after its parent.
+        role.tokens.retain(|own| {
+            let is_orphan = own.parent.is_some_and(|hash| dropped.contains(&hash));
+            dropped.extend(is_orphan.then_some(own.hash));
+            !is_orphan
+        });
         if let Some(session) = ddl.worker().node.sessions.activity(ddl.context.session)
-            && matches!(session.credential, Credential::Token(own) if own == dropped.hash)
+            && matches!(session.credential, Credential::Token(own) if dropped.contains(&own))
         {
             session.has_grace.store(true, Ordering::Relaxed);
         }

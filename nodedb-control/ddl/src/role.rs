@@ -426,6 +426,9 @@ pub async fn alter(
     let mut role = held(ddl, name, may, stop).await?;
     let session = ddl.worker().node.sessions.activity(ddl.context.session);
     let own = session.filter(|own| own.role == role.id && options.password.is_some());
+    if let Some(own) = &own {
+        crate::access_token::check_not_job(ddl, own, "set the password of its own role")?;
+    }
     let own = own.map(|own| (own.credential.clone(), role.clone()));
     if let Some((Credential::Token(_), _)) = own {
         return Err(refused("a token cannot set the password of its own role")

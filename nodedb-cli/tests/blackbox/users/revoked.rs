@@ -112,8 +112,59 @@ async fn a_token_creates_nothing_that_outlives_it() {
     );
     let short = outcome(&session, "CREATE TOKEN short VALID FOR '1 hour'").await;
     assert!(short.starts_with("ndbt_"), "{short}");
+    let child = postgres(server.pg, "token", &short).await.expect("a login");
+    let least = outcome(&child, "CREATE TOKEN least VALID FOR '30 minutes'").await;
+    assert!(least.starts_with("ndbt_"), "{least}");
     rows(&session, "DROP TOKEN t").await;
+    for token in [&short, &least] {
+        assert!(postgres(server.pg, "token", token).await.is_err());
+    }
     assert!(session.simple_query("SELECT 1").await.is_err());
+}
+
+#[tokio::test]
+async fn a_schedule_gives_a_token_no_lasting_login() {
+    let folder = Folder::new("revoked-schedule");
+    let server = start(&folder);
+    let owner = server.connect().await;
+    rows(&owner, "CREATE USER u; CREATE SCHEMA u AUTHORIZATION u").await;
+    let token = outcome(&owner, "CREATE TOKEN t FOR u VALID FOR '1 day'").await;
+    let session = postgres(server.pg, "token", &token).await.expect("a login");
+    let attempts = "CREATE TABLE u.codes (n int PRIMARY KEY, code text);
+        CREATE FUNCTION u.attempt(command text) RETURNS text LANGUAGE plpgsql AS $$
+        BEGIN EXECUTE command; RETURN 'done'; EXCEPTION WHEN others THEN RETURN SQLSTATE; END $$";
+    rows(&session, attempts).await;
+    let schedule = "CREATE SCHEDULE u.s EVERY '1 second' AS INSERT INTO u.codes VALUES
+        (1, u.attempt($$CREATE TOKEN long VALID FOR '2 days'$$)), (2, u.attempt($$ALTER ROLE u PASSWORD 'lasting'$$))";
+    rows(&session, schedule).await;
+    let has_run = async {
+        while outcome(&owner, "SELECT count(*) FROM u.codes").await == "0" {
+            // reason: the schedule runs on its own.
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(HANG_MAX, has_run)
+        .await
+        .expect("a run");
+    let codes = outcome(&owner, "SELECT string_agg(code, ' ') FROM u.codes").await;
+    assert_eq!(codes, "42501 42501");
+}
+
+#[tokio::test]
+async fn the_user_token_is_not_the_superuser_of_a_server_without_a_password() {
+    let folder = Folder::new("revoked-token-user");
+    let server = start(&folder);
+    let owner = server.connect().await;
+    rows(&owner, "CREATE USER u").await;
+    let token = outcome(&owner, "CREATE TOKEN t FOR u VALID FOR '1 day'").await;
+    for (credentials, status) in [
+        (format!("Bearer {token}"), 200),
+        (format!("Token token:{token}"), 401),
+    ] {
+        let headers = format!("Content-Type: application/sql\r\nAuthorization: {credentials}\r\n");
+        let reply = crate::http::request(&server, "POST /v1/query", &headers, b"SELECT 1").await;
+        assert_eq!(reply.status, status, "{credentials}");
+    }
 }
 
 #[tokio::test]

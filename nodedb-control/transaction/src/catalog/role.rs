@@ -93,6 +93,7 @@ fn tokens_json(tokens: &[AccessToken]) -> Json {
             "name": token.name,
             hash_field(token.restriction.is_some()): STANDARD.encode(token.hash),
             "created": token.created,
+            "parent": token.parent.map(|hash| STANDARD.encode(hash)),
             "valid_until": token.valid_until,
             "restriction": token.restriction.as_ref().map(restriction_json),
         })
@@ -117,6 +118,10 @@ fn read_tokens(definitions: &Json) -> Option<Vec<AccessToken>> {
         Some(AccessToken {
             name: definition["name"].as_str()?.to_owned(),
             hash: hash.try_into().ok()?,
+            parent: match definition["parent"].as_str() {
+                Some(own) => Some(STANDARD.decode(own).ok()?.try_into().ok()?),
+                None => None,
+            },
             created: definition["created"].as_i64()?,
             valid_until: definition["valid_until"].as_i64()?,
             restriction: match &definition["restriction"] {
@@ -171,6 +176,7 @@ mod tests {
             restriction: Some(Restriction::default()),
             name: name.to_owned(),
             hash: [7; 32],
+            parent: Some([8; 32]),
             created: 1,
             valid_until: 2,
         };
