@@ -54,7 +54,7 @@ pub fn release<'a>(
                 store::write(worker, CONSUMERS, vec![State::freeze(before_us).of(id)?]).await?;
                 worker.node.sessions.consumers.of(id).altered();
             }
-            allowed_us = allowed_us.min(before_us.max(frozen_us));
+            allowed_us = allowed_us.min(analysis.rows_before_us(worker, before_us.max(frozen_us)));
         }
         Ok(allowed_us)
     })

@@ -39,8 +39,8 @@ pub(super) use write_check::{is_write_check, write_checks};
 const CHANGED_SCANS_MAX: usize = 4;
 /// Stable functions that are the same in every session of the view's owner.
 const OF_OWNER: [&str; 3] = ["current_user", "current_role", "user"];
-/// Functions that give the start of the span in which their second argument lies.
-const BUCKETS: [&str; 3] = ["time_bucket", "date_bin", "date_trunc"];
+/// Functions that give the start of the span in which their second argument lies, or that time in another zone.
+const BUCKETS: [&str; 4] = ["time_bucket", "date_bin", "date_trunc", "timezone"];
 
 /// The bound query of an incrementally maintained view. It is bound with the privileges and row policies of the view's
 /// owner.
@@ -77,6 +77,10 @@ pub struct Bucket {
 }
 
 impl Bucket {
+    pub fn data_type(&self) -> DataType {
+        self.value.data_type().unrounded()
+    }
+
     /// Returns the start of the bucket that has the source value `time`.
     pub fn start_of(&self, time: &Value, environment: &Environment) -> Result<Value> {
         let constant = |part: &Expr| match part {
@@ -424,6 +428,15 @@ fn bucket(rel: &Rel, id: ColumnId) -> Option<(Expr, ColumnId)> {
                 let is_fixed = arguments.iter().all(Expr::is_constant);
                 arguments[1] = time;
                 is_fixed.then_some((value, of))
+            }
+            Expr::Cast {
+                operand,
+                to: DataType::Date,
+                ..
+            } if operand.data_type().unrounded() == DataType::Timestamp => {
+                let (time, of) = of_expression(input, operand)?;
+                **operand = time;
+                Some((value, of))
             }
             _ => None,
         }

@@ -41,6 +41,8 @@ struct Hidden {
     key: Vec<ColumnId>,
     /// Whether it is hidden only because of the statement's role, and not from the author of a view or a policy.
     is_for_reader: bool,
+    /// Whether an item in the `FROM` of an update reads it.
+    is_read_by_from: bool,
 }
 
 /// The columns that masks hide from a statement.
@@ -71,6 +73,13 @@ impl Masked {
     /// Whether the column at position `at` of a scan is hidden.
     pub fn hides(&self, scan: &Scan, at: usize) -> bool {
         self.0.iter().any(|own| own.plain == scan.columns[at])
+    }
+
+    /// Notes the column references in the `FROM` of an update.
+    pub fn note_from(&mut self, named: &[Option<ColumnId>]) {
+        for own in &mut self.0 {
+            own.is_read_by_from |= named.contains(&Some(own.shown));
+        }
     }
 
     /// Fails with 42501 if the statement's column references, `named`, include the plain value of a hidden column.
@@ -159,6 +168,7 @@ pub(super) fn hide(
             shown,
             key: table.key.iter().map(|at| scan.columns[*at]).collect(),
             is_for_reader,
+            is_read_by_from: false,
         });
     }
     scan.indexes = binder

@@ -366,11 +366,10 @@ impl<'a> Collector<'a> {
         };
         let query = &analysis.query;
         let plan = query.buckets_of(bucket, &images[bucket.source], &session.environment())?;
-        let data_type = query.sources[bucket.source].columns[bucket.source_column].data_type;
         let dropped = &mut self.state.dropped;
         let each = |rows: &RecordBatch| {
             for row in 0..rows.num_rows() {
-                let start = time_of(&value_at(rows.column(0), row, &data_type.unrounded())?);
+                let start = time_of(&value_at(rows.column(0), row, &bucket.data_type())?);
                 *dropped += i64::from(start.is_some_and(|start| start < before_us));
             }
             Ok(true)

@@ -117,6 +117,8 @@ fn check_source(
         let reads = |e: &Expr| e.any(|part| is_mask_of(part, name));
         if other.key != column.key {
             reads_others && permissions.has_named(&[other.plain])
+        } else if other.is_read_by_from && reads_others {
+            true
         } else if other.at == column.at {
             computes_from(value, name) || rows.iter().copied().any(reads)
         } else {

@@ -209,7 +209,10 @@ impl Binder<'_> {
         assignments: Option<&[ast::Assignment]>,
     ) -> Result<(Rel, Option<Vec<(usize, Expr)>>, Scope)> {
         let mut rel = target.rows();
+        let earlier = self.statement.permissions.named.len();
         if let Some(other) = self.from(others)? {
+            let permissions = &mut self.statement.permissions;
+            permissions.masked.note_from(&permissions.named[earlier..]);
             rel = Rel::Join {
                 kind: JoinKind::Inner,
                 left: Box::new(rel),
