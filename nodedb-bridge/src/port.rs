@@ -413,6 +413,8 @@ pub trait Backups: Send + Sync {
 pub struct BackupStatus {
     /// A backup or the archive has every commit from before this Unix time, in milliseconds. It is 0 without any backup.
     pub stored_ms: u64,
+    /// Whether a backup is being written, which `stored_ms` may not count yet.
+    pub is_writing: bool,
     /// The archive has every commit that is older than this. It is 0 without an archive.
     pub archive_lag_ms: u64,
     pub archive: ArchiveCounts,

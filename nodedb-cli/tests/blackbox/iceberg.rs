@@ -105,3 +105,17 @@ async fn a_refresh_survives_a_kill_and_the_next_sees_the_earlier_writes() {
     let rows = snapshots.iter().map(|own| &own["summary"]["total-records"]);
     assert_eq!(Vec::from_iter(rows), ["2", "3"]);
 }
+
+#[tokio::test]
+async fn a_cold_table_without_its_files_is_not_published() {
+    let folder = Folder::new("iceberg-missing");
+    let server = start(&folder);
+    let owner = server.connect().await;
+    publish(&folder, &owner).await;
+    let cool = "ALTER TABLE open SET TABLESPACE lake";
+    owner.batch_execute(cool).await.expect(cool);
+    std::fs::remove_dir_all(folder.path().join("lake")).expect("the files");
+    let refreshed = owner.batch_execute("REFRESH ICEBERG").await;
+    let error = refreshed.expect_err("a file is missing");
+    assert_eq!(error.code().map(|own| own.code()), Some("XX001"));
+}

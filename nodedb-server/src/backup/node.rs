@@ -52,6 +52,8 @@ pub(crate) struct NodeBackups {
     /// The archive has every commit from before this time. Before its first success, it is the time of the start.
     pub(super) archived_ms: AtomicU64,
     stored_ms: AtomicU64,
+    /// Each backup holds a clone while it is written.
+    writing: Arc<()>,
     /// The timestamp at which the last backup of this start ends.
     until: AtomicU64,
     gaps: AtomicU64,
@@ -119,6 +121,7 @@ impl NodeBackups {
             archive_counts: Mutex::default(),
             archived_ms: time("archived").unwrap_or(now_ms).min(now_ms).into(),
             stored_ms: time("stored").unwrap_or(0).min(now_ms).into(),
+            writing: Arc::default(),
             until: AtomicU64::new(0),
             whole: Mutex::default(),
             gaps: AtomicU64::new(0),
@@ -436,6 +439,7 @@ pub(super) fn report(writer: &mut BackupWriter) -> BackupReport {
 
 impl Backups for NodeBackups {
     fn make(&self, target: &str, cancelled: Arc<AtomicBool>) -> Result<BackupReport> {
+        let _writing = self.writing.clone();
         let location = super::of_group(&Location::parse(target)?, self.group);
         let keys = self.keys.clone();
         if fork::is_fork(&self.source.data_dir) {
@@ -473,7 +477,9 @@ impl Backups for NodeBackups {
 
     fn status(&self) -> BackupStatus {
         let lag_ms = self.now_ms().saturating_sub(self.archived_ms.load(Relaxed));
+        // In this order, a backup that ends meanwhile is in one of the two fields.
         BackupStatus {
+            is_writing: Arc::strong_count(&self.writing) > 1,
             stored_ms: self.stored_ms.load(Relaxed),
             archive_lag_ms: if self.config.archive.is_some() {
                 lag_ms

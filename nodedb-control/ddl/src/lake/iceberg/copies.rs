@@ -10,6 +10,7 @@ use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::consumer::shown;
 use nodedb_transaction::catalog::object::Object;
 use nodedb_transaction::catalog::system::ICEBERG;
+use nodedb_transaction::execute::compute::offload;
 use nodedb_transaction::node::job::Job;
 use nodedb_transaction::persist::changed::newest_commits;
 use nodedb_transaction::transaction::{CommitCounter, StatementContext, Transaction};
@@ -76,9 +77,13 @@ impl<'r> Copier<'r> {
             stop.step().await?;
             // The rows of a cold leaf never change.
             let newest = newest.get(&leaf.id).copied().unwrap_or_default();
-            match self.existing(leaf, newest).await? {
-                Some(set) => drop(sets.insert(leaf.id, Ok(set))),
-                None => changed.push((newest, *leaf)),
+            let Some(set) = self.existing(leaf, newest).await? else {
+                changed.push((newest, *leaf));
+                continue;
+            };
+            match self.with_all_files(leaf, set).await {
+                Err(failure) if !is_of_table(&failure) => return Err(failure),
+                checked => drop(sets.insert(leaf.id, checked)),
             }
         }
         // The cores keep old row versions only for a while, so the leaves that are being written go first.
@@ -122,6 +127,18 @@ impl<'r> Copier<'r> {
             && has_columns(catalog, leaf, &copy.set, &copy.positions)?;
         let is_held = is_right && ledger::hold(self.ddl, &copy.set.location).await?;
         Ok(is_held.then(|| copy.set.clone()))
+    }
+
+    /// Fails with XX001 if a file of a cold leaf is missing.
+    async fn with_all_files(&self, leaf: &Collection, set: FileSet) -> Result<FileSet> {
+        if !leaf.is_cold() {
+            return Ok(set);
+        }
+        let (worker, deadline) = (self.ddl.worker(), &self.ddl.context.deadline);
+        let files = worker.node.file_sets()?;
+        let check = move || files.check(&set, false).map(|_| set);
+        let checked = offload(worker, deadline, check).await;
+        checked.map_err(|failure| naming(leaf, failure))
     }
 
     async fn hold(&self, set: &FileSet) -> Result<()> {
