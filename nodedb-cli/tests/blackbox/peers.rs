@@ -404,7 +404,10 @@ async fn a_table_that_was_written_without_the_option_is_not_shared_again_unasked
     );
     a.run("INSERT INTO notes VALUES (1, 'shared')").await;
     for is_written in [false, true] {
-        a.pull_from(&b, "notes").await;
+        // No peer names the table in the second round.
+        if !is_written {
+            a.pull_from(&b, "notes").await;
+        }
         a.run(leave).await;
         if is_written {
             a.run("UPDATE notes SET a = 'alone'").await;

@@ -204,7 +204,7 @@ pub(super) async fn check_return(
 ) -> Result<()> {
     let (worker, id, is_back) = (ddl.worker(), old.first_id(), new.properties.has_peers());
     let key = Value::Text(format!("{LEFT_PREFIX}{}.{}", ddl.database().0, id.0));
-    if !is_back && (ddl.catalog().all_peers()).any(|own| own.tables.contains(&id)) {
+    if !is_back && old.properties.has_peers() {
         let row = [key, Value::Int8(worker.node.clock.next().0 as i64)];
         return ddl
             .write(COUNTERS, vec![store::row_put(COUNTERS, &row)?])
