@@ -8,7 +8,7 @@ import sys
 import time
 import traceback
 
-from . import archive, bases, continuity, crafted, files
+from . import archive, bases, continuity, crafted, files, special_tables
 from .store import Store
 from .trial import Trial
 
@@ -36,6 +36,7 @@ TRIALS = [
     (continuity.emptied_folder, 1, 1),
     (continuity.dropped_key, 1, 1),
     (continuity.outdated_copy, 1, 1),
+    (special_tables.moving_partitions, 1, 2),
     (files.pruning, 1, 2),
     (files.statements, 1, 1),
     (files.other_writers, 1, 1),

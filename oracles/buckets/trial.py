@@ -102,13 +102,15 @@ class Trial:
         """The first and the last commit timestamp of each period that can be restored."""
         return [(int(a), int(b)) for a, b in re.findall(r"commits (\d+) to (\d+)", self.ndb("backups", self.url))]
 
-    def restored(self, moment=None, part=""):
+    def restored(self, moment=None, part="", answers=None):
         """Restores the backup, compares it with the model, and returns how many commits of each writer it has."""
         self.ndb("restore", self.url + part, "--data-dir", f"{self.folder}/copy", *(["--to", moment] if moment else []))
         server = self.serve(name="copy")
         with connect(server) as connection:
             ledger = set(connection.execute("SELECT writer, n, note FROM ledger"))
             accounts = dict(connection.execute("SELECT id, balance FROM accounts").fetchall())
+            for query, rows in (answers or {}).items():
+                assert connection.execute(query).fetchall() == rows, f"{query} differs in the restore to {moment}"
         lose(server)
         counts = [max((n for own, n, _ in ledger if own == writer), default=0) for writer in range(WRITERS)]
         assert (ledger, accounts) == model(counts), f"the restore to {moment} is not the state after {counts} commits"

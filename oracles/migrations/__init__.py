@@ -5,6 +5,7 @@ plans      written cases for what those schemas lack, for consent and for rename
 owner      a role that is no superuser plans and migrates
 changes    two written schemas in which every object differs in place, in both directions
 indirect   changes that need steps for other objects: keys of histories, models, bounds of partitions, sequences
+special    plans on cold tables and on the tables of peers give the rows and the counts of ordinary tables
 objects    every kind of object is created from nothing, and removed again
 writers    harmless steps on a large table do not keep a writer waiting
 ledger     the rules of `ndb migrate`

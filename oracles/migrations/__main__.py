@@ -11,7 +11,19 @@ import migrations
 from combinations.connection import Difference
 from combinations.node import ConnectedServer
 
-from . import backfills, changes, conversions, from_sqlite, losses, online, pairs, plans, runners, templates
+from . import (
+    backfills,
+    changes,
+    conversions,
+    from_sqlite,
+    losses,
+    online,
+    pairs,
+    plans,
+    runners,
+    special_tables,
+    templates,
+)
 
 PARTS = {
     "ledger": runners.check_ledger,
@@ -24,6 +36,7 @@ PARTS = {
     "owner": plans.check_owner,
     "changes": changes.check,
     "indirect": changes.check_indirect,
+    "special": special_tables.check,
     "objects": plans.check_objects,
     "writers": plans.check_writers,
     "pairs": pairs.check,

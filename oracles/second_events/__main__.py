@@ -19,6 +19,7 @@ SCENARIOS = {
     "kill": (single.after_a_kill, 14),
     "backup": (single.before_a_backup, 10),
     "restore": (single.before_a_restore, 7),
+    "cold": (single.to_a_cold_file, 3),
     "copy": (single.older_directory, 2),
     "clock": (single.after_a_wrong_clock, 2),
     "clock-ahead": (clocks.nothing_ages, 1),

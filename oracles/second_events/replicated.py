@@ -10,7 +10,7 @@ from testbed.server import ready_lines
 
 from . import files
 from .links import Links
-from .rows import SCHEMA, Rows, ask
+from .rows import Rows, ask, create_schema
 from .single import restore
 from .trial import Finding, Refused, until, wrong_clock
 
@@ -32,7 +32,7 @@ class Cluster:
             node.options = own
         healthy = "SELECT count(*) FROM ndb_nodes WHERE role <> 'learner' AND problem IS NULL"
         self.repeat("three voters", lambda node: ask(node, healthy) == [(3,)])
-        self.repeat("the schema", lambda node: ask(node, SCHEMA) or True)
+        self.repeat("the schema", lambda node: create_schema(trial, node) or True)
 
     def launch(self, node):
         """Starts a node and does not wait. One that is refused has exited when `ready` looks next."""

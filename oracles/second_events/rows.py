@@ -8,13 +8,15 @@ from .trial import Finding, Refused
 
 ROWS = 16
 # The rows of a batch in each table. A batch is one transaction, which writes to one shard or to many.
-TABLES = {"plain": ROWS, "facts": ROWS, "pairs": 1, "files": 1}
+TABLES = {"plain": ROWS, "facts": ROWS, "pairs": 1, "files": 1, "shared": ROWS, "cold": ROWS}
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS plain (batch int, id int, v text, PRIMARY KEY (batch, id));
 CREATE INDEX IF NOT EXISTS plain_v ON plain (v);
 CREATE TABLE IF NOT EXISTS facts (batch int, id int, v text, PRIMARY KEY (batch, id)) WITH (engine = 'columnar');
 CREATE TABLE IF NOT EXISTS pairs (batch int PRIMARY KEY, id int, v text) WITH (engine = 'kv');
 CREATE TABLE IF NOT EXISTS files (batch int PRIMARY KEY, id int, v text);
+CREATE TABLE IF NOT EXISTS shared (batch int, id int, v text, PRIMARY KEY (batch, id)) WITH (sync = 'peers');
+CREATE TABLE IF NOT EXISTS cold (batch int, id int, v text);
 CREATE TABLE IF NOT EXISTS padding (id int PRIMARY KEY, v text)
 """
 
@@ -43,6 +45,13 @@ def ask(server, *statements, options=""):
         raise Refused(f"{error.sqlstate} {error}") from None
 
 
+def create_schema(trial, server):
+    """Can be repeated after an error."""
+    if not ask(server, "SELECT 1 FROM pg_tablespace WHERE spcname = 'lake'"):
+        ask(server, f"CREATE TABLESPACE lake LOCATION 'file://{trial.folder}/lake'")
+    ask(server, SCHEMA)
+
+
 class Rows:
     """`present` has the acknowledged batches as (table, number). `unknown` has those whose last write has failed."""
 
@@ -56,18 +65,14 @@ class Rows:
         return copied
 
     def statement(self):
-        """A random write that can be repeated, the batch that it changes, and whether that exists afterwards."""
+        """A random write, the batch that it changes, and whether that exists afterwards."""
         random = self.trial.random
         if self.present and random.random() < 0.15:
             table, batch = random.choice(sorted(self.present))
             return f"DELETE FROM {table} WHERE batch = {batch}", (table, batch), False
         table, batch = random.choice(["plain", *TABLES]), next(self.numbers)
         source = f"(SELECT {batch} AS batch, generate_series(1, {TABLES[table]}) AS id) AS own"
-        return (
-            f"INSERT INTO {table} SELECT batch, id, {value(table)} FROM {source} ON CONFLICT DO NOTHING",
-            (table, batch),
-            True,
-        )
+        return f"INSERT INTO {table} SELECT batch, id, {value(table)} FROM {source}", (table, batch), True
 
     def write(self, server, count=None):
         """Writes some batches. Raises Refused if one fails."""
@@ -75,10 +80,14 @@ class Rows:
             with connect(server) as connection:
                 for _ in range(count or self.trial.random.randint(4, 20)):
                     sql, batch, is_present = self.statement()
+                    if is_cold := batch[0] == "cold":
+                        connection.execute("ALTER TABLE cold SET TABLESPACE pg_default")
                     self.unknown.add(batch)
                     connection.execute(sql)
                     self.unknown.remove(batch)
                     (self.present.add if is_present else self.present.discard)(batch)
+                    if is_cold:
+                        connection.execute("ALTER TABLE cold SET TABLESPACE lake")
         except psycopg.Error as error:
             raise Refused(f"{error.sqlstate} {error}") from None
 

@@ -4,7 +4,7 @@ import shutil
 import time
 
 from . import files
-from .rows import SCHEMA, Rows, ask
+from .rows import Rows, ask, create_schema
 from .trial import Finding, Refused, wrong_clock
 
 CLOCK_OFFSETS_S = [7200, -7200, 400 * 86400, -400 * 86400, 20, -20]
@@ -17,7 +17,7 @@ class Node:
         self.trial, self.rows, self.server = trial, Rows(trial), trial.server("node")
         self.backups, self.older, self.restores = f"{trial.folder}/backups", [], 0
         self.server.start()
-        ask(self.server, SCHEMA)
+        create_schema(trial, self.server)
         if trial.chance():
             trial.note("a change stream keeps the log")
             ask(self.server, "CREATE CHANGE STREAM flow ON plain")
@@ -138,6 +138,23 @@ def before_a_restore(trial):
     node.rows.write(node.server)
     if node.back_up():
         restore_whole(trial, node)
+
+
+def to_a_cold_file(trial):
+    """The tablespace has the only copy of these rows, so every reader has them all or says that it has not."""
+    node = Node(trial)
+    while not any(table == "cold" for table, _ in node.rows.present):
+        node.rows.write(node.server)
+    node.back_up()
+    node.end()
+    files.hit(trial, f"{trial.folder}/lake", [], only=r".*\.parquet")
+    sources = node.server.data_dir, node.backups
+    checks = [trial.run("check", source) for source in sources]
+    node.server.start()
+    is_whole = node.rows.check("the start", node.server)
+    for source, (is_accepted, output) in zip(sources, checks, strict=True):
+        if is_accepted != is_whole:
+            raise Finding(f"ndb check {source} and the queries disagree: {output}")
 
 
 def older_directory(trial):

@@ -1,7 +1,8 @@
 """Flips one bit in a stopped data directory, and checks that the damage stays local.
 
-The directory has every engine and kind of index, and was stopped in order or by kill -9. A bit is in use if `ndb check`
-notices its change. In every second trial a debug build reads no page at its start, so a statement finds the damage.
+The directory has every engine and kind of index, a cold table and a table of peers. It was stopped in order or by kill -9.
+A bit is in use if `ndb check` notices its change. In every second trial a debug build reads no page at its start, so a
+statement finds the damage.
 
 * No answer is wrong. At most one table fails, with XX001 and its name, and none fails for a damaged index.
 * The start fails only for damage to the catalog, a manifest or the log.
@@ -40,6 +41,8 @@ CREATE INDEX ON notes USING rtree (place); CREATE INDEX ON notes USING gin (tags
 CREATE TABLE facts (id int PRIMARY KEY, n int, label text) WITH (engine = 'columnar', shards = 1);
 CREATE TABLE lines (id int, n int);
 CREATE TABLE pairs (id int PRIMARY KEY, n int) WITH (engine = 'kv');
+CREATE TABLE shared (id int PRIMARY KEY, n int) WITH (sync = 'peers');
+CREATE TABLE cold AS SELECT i AS id, md5(i::text) AS body FROM generate_series(1, 200) i;
 CREATE TABLE files (id int PRIMARY KEY, n int, content text)
 """
 # The rest of a row after `id` and `n`.
@@ -49,11 +52,13 @@ VALUES = {
     "facts": ", 'label ' || i % 30",
     "lines": "",
     "pairs": "",
+    "shared": "",
     "files": ", repeat(md5(i::text), CASE WHEN i % 300 = 1 THEN 17000 ELSE 1 END)",
 }
 QUERIES = [(table, f"SELECT * FROM {table} ORDER BY id") for table in VALUES]
 QUERIES += [(table, f"SELECT count(*), sum(n) FROM {table} WHERE id BETWEEN 20 AND 90") for table in VALUES]
 QUERIES += [
+    ("cold", "SELECT * FROM cold ORDER BY id"),
     ("people", "SELECT id FROM people WHERE n BETWEEN 3 AND 5 ORDER BY id"),
     ("people", "SELECT id FROM people WHERE mood = 'busy' AND n = 7 ORDER BY id"),
     ("people", "SELECT id FROM people WHERE email = md5('12')"),
@@ -99,6 +104,8 @@ def make_originals(ndb, folder):
     with Server(ndb, folder / "work", 2, ["--shards", "4"]) as server:
         with psycopg.connect(server.url(), autocommit=True) as db:
             db.execute(SCHEMA)
+            db.execute(f"CREATE TABLESPACE lake LOCATION 'file://{folder}/lake'")
+            db.execute("ALTER TABLE cold SET TABLESPACE lake")
             db.execute(f"INSERT INTO facts SELECT i, i{VALUES['facts']} FROM generate_series(1001, 5400) i")
             # An idle table is converted to columns after half a second.
             time.sleep(1.5)
