@@ -23,8 +23,8 @@ const GROUPS: &str = "SELECT quote_ident(name), kind, concat_ws('.', quote_ident
 /// The name, the timing, the options, and the statement.
 const SCHEDULES: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(name), timing, concat_ws(', ', \
      'missed = ' || quote_literal(missed), 'timeout = ' || quote_literal(timeout::text), 'history = ' || history, \
-     'search_path = ' || quote_literal(search_path), 'owner = ' || quote_literal(owner)), statement \
-     FROM pg_catalog.ndb_schedules ORDER BY 1";
+     'search_path = ' || quote_literal(search_path), 'owner = ' || quote_literal(owner)), statement, \
+     next_run IS NULL FROM pg_catalog.ndb_schedules ORDER BY 1";
 const PAUSED_GROUPS: &str = "SELECT quote_ident(name) FROM pg_catalog.ndb_consumers WHERE kind = 'group' AND state = 'paused' ORDER BY 1";
 const PAUSED_WEBHOOKS: &str =
     "SELECT name FROM pg_catalog.ndb_consumers WHERE kind = 'webhook' AND state = 'paused'";
@@ -73,7 +73,12 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
         let clauses = format!("{timing} WITH ({options}) AS {statement}");
         let item = Object::new("SCHEDULE", name).created(Kind::Schedule, &clauses);
         out.consumers.define(Gap::After, item)?;
-        pause_copy(name, "schedule", &mut out.consumers)?;
+        // A dump of the schema is a migration, and no copy.
+        if !dump.schema_only {
+            pause_copy(name, "schedule", &mut out.consumers)?;
+        } else if schedule.text(4) == "t" {
+            pause(name, "schedule", &mut out.consumers)?;
+        }
     }
     Ok(out)
 }

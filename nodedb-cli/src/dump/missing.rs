@@ -8,7 +8,7 @@ use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 use super::schema::Table;
-use super::{Dump, ask, literal, told};
+use super::{Dump, ask, literal, quoted, told};
 use crate::words::{Words, identifiers, list};
 
 pub const COLD_TABLES: &str = "SELECT format('%I.%I', schemaname, tablename) FROM pg_catalog.pg_tables \
@@ -28,8 +28,9 @@ const AGING_VIEWS: &str = "SELECT DISTINCT v.oid::regclass::text, quote_ident(a.
      LEFT JOIN pg_catalog.ndb_consumers c ON c.kind = 'view' AND c.name = concat_ws('.', nullif(n.nspname, 'public'), v.relname) \
      WHERE v.relkind = 'm' AND v.relispopulated AND 'incremental=true' = ANY (v.reloptions) \
      AND a.attnum > 0 AND a.atttypid IN (1082, 1114, 1184) ORDER BY 1";
-/// The consumers whose work a load cannot repeat: the id, the kind and name, the dead letters, and the state.
-const CONSUMERS: &str = "SELECT id, kind || ' ' || name, dead_letters, state FROM pg_catalog.ndb_consumers \
+/// The consumers whose work a load cannot repeat: the id, the kind and name, the dead letters, the state, and the
+/// position.
+const CONSUMERS: &str = "SELECT id, kind || ' ' || name, dead_letters, state, position FROM pg_catalog.ndb_consumers \
      WHERE kind IN ('trigger', 'webhook') ORDER BY 2";
 /// How long a dump waits for a consumer.
 const CONSUMER_WAIT: &str = "SET statement_timeout = '30s'";
@@ -90,13 +91,20 @@ pub async fn frozen_buckets(client: &Client, dump: &Dump) -> Result<Vec<String>>
     if dump.schema_only || dump.allow_incomplete {
         return Ok(found);
     }
-    for row in ask(client, AGING_VIEWS).await? {
-        if row.field(4).or(row.field(6)).is_none()
-            || !shows_time(row.text(3), row.text(2).parse()?, row.text(5))
-        {
+    let (rows, mut buckets) = (ask(client, AGING_VIEWS).await?, Vec::new());
+    for row in &rows {
+        if shows_time(row.text(3), row.text(2).parse()?, row.text(5)) {
+            buckets.push((row.text(0), row.text(1)));
+        }
+    }
+    for row in &rows {
+        let (view, column) = (row.text(0), row.text(1));
+        // If a view freezes buckets and its query does not show which column has them, each time counts.
+        let may_be_bucket = row.field(6).is_some() && buckets.iter().all(|own| own.0 != view);
+        let is_bucket = buckets.contains(&(view, column)) || may_be_bucket;
+        if !is_bucket || row.field(4).or(row.field(6)).is_none() {
             continue;
         }
-        let (view, column) = (row.text(0), row.text(1));
         let [retention, frozen] = [4, 6].map(|at| row.field(at).map_or("NULL".to_owned(), literal));
         let probe = format!(
             "SELECT 1 FROM {view} WHERE {column} < greatest(now() - least({retention}::interval, '6000 years'), \
@@ -160,6 +168,7 @@ async fn unread_events(client: &Client) -> Result<Vec<String>> {
             && let Err(error) = client.simple_query(&wait).await
             // A follower cannot wait.
             && error.code() != Some(&SqlState::FEATURE_NOT_SUPPORTED)
+            && !is_idle_webhook(client, row.text(1), row.field(4)).await?
         {
             let (name, why) = (row.text(1), told(&error));
             found.push(format!("the events that wait for {name}: {why}"));
@@ -170,6 +179,23 @@ async fn unread_events(client: &Client) -> Result<Vec<String>> {
     let failed = consumers.iter().filter(|row| row.text(2) != "0");
     found.extend(failed.map(|row| format!("the dead letters of {}", row.text(1))));
     Ok(found)
+}
+
+/// Whether `consumer` is a webhook whose source has no event from the commit `position` on. It may be paused.
+async fn is_idle_webhook(client: &Client, consumer: &str, position: Option<&str>) -> Result<bool> {
+    let (webhooks, name) = (
+        ask(client, "SHOW WEBHOOKS").await?,
+        consumer.strip_prefix("webhook "),
+    );
+    let Some(webhook) = webhooks.iter().find(|own| own.field(0) == name) else {
+        return Ok(false);
+    };
+    let (source, since) = (quoted(webhook.text(3)), position.unwrap_or("0"));
+    let probe = match webhook.text(1) {
+        "stream" => format!("SELECT op FROM STREAM {source} SINCE {since} LIMIT 1"),
+        _ => format!("SELECT 1 FROM {}.{source} LIMIT 1", quoted(webhook.text(2))),
+    };
+    Ok(ask(client, &probe).await.is_ok_and(|rows| rows.is_empty()))
 }
 
 /// Whether the role is no superuser, and the dump would otherwise have a model, a webhook or an auth provider.

@@ -34,6 +34,10 @@ pub(crate) fn providers(listing: &Listing<'_>) -> Rows {
             .filter_map(|id| role_name(catalog, *id))
             .collect();
         let key_set = match &own.keys {
+            // The query of a URL may have a key.
+            Keys::Set(url) if !listing.who.is_superuser && url.starts_with("http") => {
+                text(url.split_once('?').map_or(&**url, |(path, _)| path))
+            }
             Keys::Set(set) => text(set),
             Keys::Secret(_) | Keys::Hidden => Value::Null,
         };

@@ -192,7 +192,7 @@ async fn a_dump_fails_for_the_buckets_of_a_former_retention() {
     let schema = [
         "CREATE TABLE points (at TIMESTAMPTZ NOT NULL) WITH (engine = 'timeseries', time_column = 'at')",
         "INSERT INTO points VALUES ('2001-01-01')",
-        "CREATE MATERIALIZED VIEW daily WITH (incremental) AS SELECT time_bucket('1 day', at), count(*) FROM points GROUP BY 1",
+        "CREATE MATERIALIZED VIEW daily WITH (incremental) AS SELECT day, count(*) FROM (SELECT time_bucket('1 day', at) AS day FROM points) p GROUP BY 1",
         "ALTER TABLE points SET (retention = '1 second')",
     ];
     let (server, client) = start(&folder, &schema).await;

@@ -327,6 +327,8 @@ async fn a_loaded_dump_begins_with_its_webhooks_and_schedules_paused() {
         server.native
     );
     assert_eq!(succeeds(&folder, &query), "names\ndaily w\n");
+    // No event waits for the paused webhook, so a dump of the copy is whole.
+    succeeds(&folder, &format!("dump again.sql {}", url(&server, "copy")));
 }
 
 #[tokio::test]
@@ -347,6 +349,9 @@ async fn the_key_in_a_url_is_not_shown_and_a_plan_keeps_it() {
     succeeds(&folder, &format!("schema apply {target}"));
     let stored = value(&client, "SELECT audience || jwks FROM ndb_auth_providers").await;
     assert_eq!(stored, format!("b{keys}"));
+    run(&client, "SET ROLE app").await;
+    let shown = value(&client, "SELECT jwks FROM ndb_auth_providers").await;
+    assert_eq!(shown, format!("http://{own}/keys"));
     let (is_good, said) = ndb(
         &folder,
         &format!("import postgress://u:hush@{own}/d {target}"),
