@@ -22,7 +22,7 @@ use crate::table::partition::aging::{
     time_of, upcoming, value_of,
 };
 use crate::table::timeseries::{self, PERIOD};
-use crate::table::{aggregates, rewrite};
+use crate::table::{aggregates, incremental, rewrite};
 
 /// The most periods of one `CREATE PARTITIONS`. A query cannot read many more partitions.
 const PERIODS_MAX: usize = 5_000;
@@ -144,7 +144,9 @@ async fn run_step(
         Step::Drop(id) => {
             // This waits for the views, so it comes before any lock.
             if let Some(end_us) = end_of(&ddl.catalog(), &parent, id)? {
-                let released = aggregates::release(ddl.worker(), &parent, end_us);
+                // The last bucket of the partition may end after it.
+                let expired_us = incremental::expired_before_us(ddl.worker(), &parent)?;
+                let released = aggregates::release(ddl.worker(), &parent, expired_us.max(end_us));
                 if stop.unless(released).await?? < end_us {
                     return skipped("a view still needs the rows of the partition");
                 }

@@ -385,7 +385,7 @@ pub(super) async fn check_time_column(
 }
 
 /// The time before which retention may delete the rows of a table by now. `i64::MIN` if it deletes none.
-fn expired_before_us(worker: &Worker, table: &Collection) -> Result<i64> {
+pub(crate) fn expired_before_us(worker: &Worker, table: &Collection) -> Result<i64> {
     let Some(retention) = timeseries::retention(table)? else {
         return Ok(i64::MIN);
     };
