@@ -184,7 +184,7 @@ fn a_failed_statement_that_may_pass_a_secret_is_logged_without_values() {
             client.batch_execute(sql).await.expect_err(sql);
         }
     });
-    let failed = Vec::from_iter(lines.iter().filter(|own| own["code"].is_string()));
+    let failed = Vec::from_iter(lines.iter().filter(|own| own["statement"].is_string()));
     assert_eq!(failed.len(), 5, "{lines:#?}");
     assert_eq!(
         failed[0]["statement"],

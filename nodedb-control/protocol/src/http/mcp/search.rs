@@ -3,6 +3,7 @@
 //! The query runs like one that the client has written, so privileges, policies and masks apply (S1). Rankings that the
 //! binder would refuse are left out beforehand, so that the others still work.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_control::session::Session;
@@ -152,12 +153,14 @@ fn not_searchable(table: &Collection) -> Failure {
     Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(hint)
 }
 
-/// Removes what `text_search_score` takes for operators: quotes, a leading minus, and the word `or`.
+/// Removes what `text_search_score` takes for operators: quotes, a leading minus, and the word `or`. Each word stays once,
+/// so that a long text is within the limit of terms.
 fn plain_words(text: &str) -> String {
     let words = text.split(|c: char| c.is_whitespace() || c == '"');
     let words = words.map(|word| word.trim_start_matches('-'));
     let words = words.filter(|word| !word.is_empty() && !word.eq_ignore_ascii_case("or"));
-    Vec::from_iter(words).join(" ")
+    let mut seen = BTreeSet::new();
+    Vec::from_iter(words.filter(|word| seen.insert(*word))).join(" ")
 }
 
 /// Returns the select list: the wanted columns, or all that can be read except those that only serve a search.
