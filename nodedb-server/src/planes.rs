@@ -194,14 +194,10 @@ impl Planes {
         let _ = node.offload.set(offload);
         setup.process.attach(&node, &data_dir);
         set_capacities(&node, &data_dir);
-        let _ = node.ledger.setup.set(ledger);
         connect_consumers(&node, config, log_hold, is_fork);
-        // Also a follower, because it logs end users in.
-        if data_dir.manifest.restored {
-            node.sessions.consumers.held.hold(template.database);
-        }
+        hold_if_restored(&node, &data_dir, template.database);
         let traces = crate::traces::start(&config.traces, &node)?;
-        connect_files(&node, is_fork);
+        connect_files(&node, ledger, is_fork);
         connect_listeners(&node, setup);
         let (pool, workers) = start_workers(worker_ends, &node, &snapshots, &layout, depths)?;
         let source = Source {
@@ -445,8 +441,20 @@ fn connect_listeners(node: &Arc<nodedb_transaction::node::Node>, setup: &Setup) 
     }
 }
 
+/// Holds the jobs and the auth providers of a restored copy. A follower does so too, because it logs end users in.
+fn hold_if_restored(node: &nodedb_transaction::node::Node, data_dir: &DataDir, database: u64) {
+    if data_dir.manifest.restored {
+        node.sessions.consumers.held.hold(database);
+    }
+}
+
 /// Gives a node its access to files and tablespaces. A fork reaches no bucket, and writes no such file (F3).
-fn connect_files(node: &nodedb_transaction::node::Node, is_fork: bool) {
+fn connect_files(
+    node: &nodedb_transaction::node::Node,
+    ledger: nodedb_transaction::node::ledger::Setup,
+    is_fork: bool,
+) {
+    let _ = node.ledger.setup.set(ledger);
     let buckets: OpenBucket = if is_fork {
         isolation::no_bucket
     } else {

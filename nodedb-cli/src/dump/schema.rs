@@ -231,9 +231,7 @@ impl Schema {
         after.append(&types.unvalidated)?;
         all.write_references(|key| !all.refers_to_partitioned(key), &mut after)?;
         all.write_partitions(&mut after)?;
-        // A partitioned table has no rows until here. Its partitions now inherit a new foreign key.
-        let is_late = |key: &Row| all.refers_to_partitioned(key) && key.text(7) == "t";
-        all.write_references(is_late, &mut after)?;
+        all.write_late_references(&mut after)?;
         super::storage::write(client, dump, |name| all.has(name), &mut after).await?;
         super::extras::write(client, |name| all.has(name), &mut after).await?;
         all.write_comments(&mut after)?;
@@ -686,6 +684,12 @@ impl Definitions {
     fn refers_to_partitioned(&self, key: &Row) -> bool {
         let is_target = |table: &Row| table.text(0) == key.text(5) && table.field(4).is_some();
         key.text(1) == "f" && self.tables_and_members().any(is_target)
+    }
+
+    /// A partitioned table has no rows until its partitions are attached. They then inherit a new foreign key.
+    fn write_late_references(&self, out: &mut Script) -> Result<()> {
+        let is_late = |key: &Row| self.refers_to_partitioned(key) && key.text(7) == "t";
+        self.write_references(is_late, out)
     }
 
     fn write_references(&self, is_due: impl Fn(&Row) -> bool, out: &mut Script) -> Result<()> {

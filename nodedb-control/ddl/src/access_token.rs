@@ -4,18 +4,18 @@ use std::sync::atomic::Ordering;
 
 use futures::future::LocalBoxFuture;
 use nodedb_expr::function::add_in;
-use nodedb_transaction::node::activity::{Activity, now_us};
+use nodedb_transaction::node::activity::now_us;
 use nodedb_transaction::node::principal::Credential;
 use nodedb_transaction::random::random;
 use nodedb_types::access_token::{self, AccessToken};
 use nodedb_types::datetime::{Interval, TimeZone};
 use nodedb_types::limits::ACCESS_TOKENS_MAX;
-use nodedb_types::role::{Right, Role};
+use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::change::{DdlContext, Outcome, duplicate, missing};
 use super::object::end_user;
-use super::role::{held, write};
+use super::role::{check_not_job, held, write};
 use super::stop::Stop;
 
 /// Longest time for which a token is valid: 10 years.
@@ -51,19 +51,6 @@ fn check_permitted(ddl: &DdlContext, role: &Role) -> Result<()> {
             format!("permission denied for the tokens of role \"{}\"", role.name),
         ))
     }
-}
-
-/// Fails with 42501 in the background job of a role that is no superuser. A token can create such a job, which runs on
-/// after the token has expired.
-pub(super) fn check_not_job(ddl: &DdlContext, session: &Activity, action: &str) -> Result<()> {
-    let is_job =
-        matches!(session.credential, Credential::Internal) && session.origin.client.is_none();
-    let role = ddl.worker().node.catalogs.shared().role_by_id(session.role);
-    if !is_job || role.is_some_and(|own| own.has(Right::Superuser)) {
-        return Ok(());
-    }
-    let message = format!("only a superuser's schedule or async trigger can {action}");
-    Err(Failure::new(SqlState::InsufficientPrivilege, message))
 }
 
 /// Fails with 42501 if the session has logged in with a token that expires before `valid_until`, or may stem from one.

@@ -12,6 +12,7 @@ use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::role::row;
 use nodedb_transaction::catalog::system;
 use nodedb_transaction::execute::compute::offload;
+use nodedb_transaction::node::activity::Activity;
 use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::node::principal::Credential;
 use nodedb_transaction::persist::store;
@@ -416,6 +417,19 @@ async fn insert(ddl: &DdlContext, role: Role, stop: &mut Stop) -> Result<()> {
     Ok(())
 }
 
+/// Fails with 42501 in the background job of a role that is no superuser. A token can create such a job, which runs on
+/// after the token has expired.
+pub(super) fn check_not_job(ddl: &DdlContext, session: &Activity, action: &str) -> Result<()> {
+    let is_job =
+        matches!(session.credential, Credential::Internal) && session.origin.client.is_none();
+    let role = ddl.worker().node.catalogs.shared().role_by_id(session.role);
+    if !is_job || role.is_some_and(|own| own.has(Right::Superuser)) {
+        return Ok(());
+    }
+    let message = format!("only a superuser's schedule or async trigger can {action}");
+    Err(Failure::new(SqlState::InsufficientPrivilege, message))
+}
+
 pub async fn alter(
     ddl: &DdlContext,
     name: &str,
@@ -427,7 +441,7 @@ pub async fn alter(
     let session = ddl.worker().node.sessions.activity(ddl.context.session);
     let own = session.filter(|own| own.role == role.id && options.password.is_some());
     if let Some(own) = &own {
-        crate::access_token::check_not_job(ddl, own, "set the password of its own role")?;
+        check_not_job(ddl, own, "set the password of its own role")?;
     }
     let own = own.map(|own| (own.credential.clone(), role.clone()));
     if let Some((Credential::Token(_), _)) = own {

@@ -47,7 +47,7 @@ impl Bound {
         let Expr::Routine { callee, arguments } = self.only_expression()? else {
             return None;
         };
-        let is_plain = self.procedure.is_none() && !self.notifies && !self.hides_rows;
+        let is_plain = self.procedure.is_none() && !self.notifies() && !self.hides_rows;
         let are_scalar = arguments.iter().all(is_scalar_expression);
         (is_plain && are_scalar).then_some((callee, &arguments[..]))
     }
@@ -185,13 +185,13 @@ impl Bound {
 
     /// Whether the statement calls `pg_notify`.
     pub fn notifies(&self) -> bool {
-        self.notifies
+        self.side_calls.notifies
     }
 
     /// Whether the statement may have side effects even if it is a `SELECT`. That is so if it calls `pg_notify` or a
     /// user-defined routine, or has a substatement that writes or locks rows.
     pub fn has_effects(&self) -> bool {
-        self.notifies || self.calls.routines || matches!(self.template, Template::Parts(..))
+        self.notifies() || self.calls.routines || matches!(self.template, Template::Parts(..))
     }
 
     /// Whether the statement calls user-defined functions or procedures whose bodies the session must run. Inlined
@@ -202,7 +202,7 @@ impl Bound {
 
     /// In a restricted session, returns the volatile routines that the statement calls through views and casts to domains.
     pub fn indirect_calls(&self) -> &[Arc<Routine>] {
-        &self.indirect_calls
+        &self.side_calls.indirect
     }
 
     /// Returns the procedure if the statement is a `CALL`. [`Bound::columns`] are then its output parameters, and the plan

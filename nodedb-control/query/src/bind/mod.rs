@@ -201,13 +201,19 @@ pub struct Bound {
     view: Option<nodedb_types::RelationName>,
     owners: permit::Owners,
     calls: Calls,
-    indirect_calls: Vec<Arc<Routine>>,
-    notifies: bool,
+    side_calls: SideCalls,
     procedure: Option<ProcedureCall>,
     bytes: usize,
     permitted: Permitted,
     /// The definitions of its enums and row types.
     pub types: Vec<Pin>,
+}
+
+/// The calls of a statement whose effects its session must prepare.
+struct SideCalls {
+    /// See [`Bound::indirect_calls`].
+    indirect: Vec<Arc<Routine>>,
+    notifies: bool,
 }
 
 enum Template {
@@ -352,8 +358,10 @@ fn finish_statement(mut binder: Binder<'_>, parts: Parts) -> Result<Bound> {
             routines: state.calls.routines || procedure.is_some(),
             ..state.calls
         },
-        indirect_calls: state.effects.indirect_calls,
-        notifies: state.effects.notifies,
+        side_calls: SideCalls {
+            indirect: state.routines.indirect,
+            notifies: state.effects.notifies,
+        },
         procedure,
         bytes: (state.expressions + state.last_column as usize) * PART_BYTES
             + state

@@ -7,22 +7,18 @@ use std::sync::Arc;
 
 use nodedb_expr::routine::Routine;
 
-use super::{Binder, end_user};
+use super::state::{Source, Statement};
 
 /// Whether the text that is being bound belongs to a policy, a default or a check of a table, at any depth.
-pub(super) fn is_in_rule(binder: &Binder<'_>) -> bool {
-    let source = &binder.source;
+pub(super) fn is_in_rule(source: &Source) -> bool {
     source.is_in_rule || source.is_of_table || !source.guarding.is_empty()
 }
 
-/// Notes a call of `routine`, and returns whether a rule makes it in a restricted session.
-pub(super) fn note(binder: &mut Binder<'_>, routine: &Arc<Routine>) -> bool {
-    if !binder.context.session.inputs.is_restricted {
-        return false;
-    }
-    let is_of_rule = is_in_rule(binder);
-    if !is_of_rule && routine.is_volatile() && end_user::is_in_definition(binder) {
-        let all = &mut binder.statement.effects.indirect_calls;
+/// Notes a call of `routine`, and returns whether a rule makes it.
+pub(super) fn note(statement: &mut Statement, source: &Source, routine: &Arc<Routine>) -> bool {
+    let is_of_rule = is_in_rule(source);
+    if !is_of_rule && routine.is_volatile() && source.is_in_definition {
+        let all = &mut statement.routines.indirect;
         if all.iter().all(|own| own.id != routine.id) {
             all.push(routine.clone());
         }

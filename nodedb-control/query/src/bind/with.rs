@@ -44,8 +44,6 @@ pub(super) struct Effects {
     pub written_view_computes: bool,
     /// Whether a row policy, or a view that hides rows, calls a routine that is not inlined.
     pub calls_on_hidden_rows: bool,
-    /// See [`super::Bound::indirect_calls`].
-    pub indirect_calls: Vec<Arc<nodedb_expr::routine::Routine>>,
     /// The first user-defined view that the statement reads or writes. It is named in the error if the setting
     /// `restrict_nonsystem_relation_kind` forbids views.
     pub view: Option<nodedb_types::RelationName>,

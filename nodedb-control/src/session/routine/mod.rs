@@ -37,6 +37,7 @@ use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::routine::{CallOrigin, Declared, Internal, Language, Routine};
+use nodedb_query::Bound;
 use nodedb_query::restricted::RESPONSE_SETTINGS;
 use nodedb_query::settings::Settings;
 use nodedb_transaction::catalog::system::REPLIES;
@@ -47,6 +48,7 @@ use nodedb_transaction::transaction::payments::pay_for_new_row;
 use nodedb_transaction::transaction::routine_calls::{Invocation, Returned, UncheckedRows};
 use nodedb_types::datatype::Pin;
 use nodedb_types::datatype::table::refcursor::REFCURSOR;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
 use super::plpgsql::call::run_plpgsql;
@@ -55,6 +57,10 @@ use super::{Session, services};
 use isolated::Isolated;
 use sql::run_sql;
 use unchecked::Visibility;
+
+/// What must be left of `written_bytes_per_day` before a call, in bytes, unless a quarter of that limit is less. A client
+/// that has spent its budget could otherwise make only the branches fail that write.
+const RESERVE_BYTES: u64 = 64 << 10;
 
 /// The caller of a SQL routine keeps the arguments, and so does the statement of its body.
 const ARGUMENT_COPIES: usize = 2;
@@ -90,6 +96,40 @@ impl Session {
             return Ok(false);
         }
         (self.inner.trusted_writes).may_write(&self.catalog(), routine, true)
+    }
+
+    /// Whether the session is restricted, and runs neither a rule of a table nor a call that commits by itself.
+    fn separates_calls(&self) -> bool {
+        self.principal().is_restricted() && !self.block.is_separate && !self.inner.is_in_rule()
+    }
+
+    /// Fails with 25006 or 25001 if the session's transaction does not let a call of `routine` commit by itself, and with
+    /// 53N01 if the budget has no room for its writes.
+    fn check_separable(&self, routine: &Routine, deadline: &Deadline) -> Result<()> {
+        self.check_writable(&routine.signature())?;
+        if self.block.has_written.get() {
+            return Err(trusted_writes::after_writes(routine));
+        }
+        if let Some(meter) = deadline.write_meter() {
+            let daily = super::budget::limit(self, Limit::WrittenBytesPerDay);
+            let bytes = daily.map_or(RESERVE_BYTES, |own| RESERVE_BYTES.min(own.div_ceil(4)));
+            meter.take(bytes, 0)?;
+            meter.refund(bytes);
+        }
+        Ok(())
+    }
+
+    /// Like [`Session::check_separable`], for the calls that a statement makes through views and domains. Call it before the
+    /// statement runs, because a refusal in the condition of a view would only hide the row.
+    fn check_indirect_calls(&self, bound: &Bound, deadline: &Deadline) -> Result<()> {
+        for routine in bound.indirect_calls() {
+            if self.separates_calls()
+                && (self.inner.trusted_writes).may_write(&self.catalog(), routine, false)?
+            {
+                self.check_separable(routine, deadline)?;
+            }
+        }
+        Ok(())
     }
 
     /// Runs a call in a transaction of its own. Fails as [`Session::check_separable`] does.

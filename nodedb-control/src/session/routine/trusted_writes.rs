@@ -9,18 +9,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use nodedb_expr::routine::{Language, Routine, Words};
-use nodedb_query::Bound;
 use nodedb_transaction::catalog::Snapshot;
-use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::transaction::routine_calls::Invocation;
-use nodedb_types::role_budget::Limit;
 use nodedb_types::{CollectionId, Failure, Result, SqlState, budget};
-
-use crate::session::Session;
-
-/// What must be left of `written_bytes_per_day` before a call, in bytes, unless a quarter of that limit is less. A client
-/// that has spent its budget could otherwise make only the branches fail that write.
-const RESERVE_BYTES: u64 = 64 << 10;
 
 /// A body without these words has no statement whose effect a rollback would undo.
 const WRITING_WORDS: [&str; 9] = [
@@ -38,42 +29,6 @@ const WRITING_WORDS: [&str; 9] = [
 /// Whether a call is a part of a table's rules. Its writes belong to the statement that has caused it.
 pub(super) fn is_of_rule(call: &Invocation) -> bool {
     call.trigger.is_some() || call.callee.is_of_rule
-}
-
-impl Session {
-    /// Whether the session is restricted, and runs neither a rule of a table nor a call that commits by itself.
-    pub(super) fn separates_calls(&self) -> bool {
-        self.principal().is_restricted() && !self.block.is_separate && !self.inner.is_in_rule()
-    }
-
-    /// Fails with 25006 or 25001 if the session's transaction does not let a call of `routine` commit by itself, and with
-    /// 53N01 if the budget has no room for its writes.
-    pub(super) fn check_separable(&self, routine: &Routine, deadline: &Deadline) -> Result<()> {
-        self.check_writable(&routine.signature())?;
-        if self.block.has_written.get() {
-            return Err(after_writes(routine));
-        }
-        if let Some(meter) = deadline.write_meter() {
-            let daily = crate::session::budget::limit(self, Limit::WrittenBytesPerDay);
-            let bytes = daily.map_or(RESERVE_BYTES, |own| RESERVE_BYTES.min(own.div_ceil(4)));
-            meter.take(bytes, 0)?;
-            meter.refund(bytes);
-        }
-        Ok(())
-    }
-
-    /// Like [`Session::check_separable`], for the calls that a statement makes through views and domains. Call it before the
-    /// statement runs, because a refusal in the condition of a view would only hide the row.
-    pub(super) fn check_indirect_calls(&self, bound: &Bound, deadline: &Deadline) -> Result<()> {
-        for routine in bound.indirect_calls() {
-            if self.separates_calls()
-                && (self.inner.trusted_writes).may_write(&self.catalog(), routine, false)?
-            {
-                self.check_separable(routine, deadline)?;
-            }
-        }
-        Ok(())
-    }
 }
 
 /// A routine, and whether its caller is trusted.
@@ -126,7 +81,7 @@ fn search(catalog: &Snapshot, first: &Arc<Routine>, is_trusted: bool) -> bool {
 }
 
 /// The error for a call that cannot commit by itself, because it would not see the rows of its transaction, or wait for them.
-fn after_writes(routine: &Routine) -> Failure {
+pub(super) fn after_writes(routine: &Routine) -> Failure {
     let message = format!(
         "a restricted session cannot call {} in a transaction that writes or locks rows",
         routine.signature()

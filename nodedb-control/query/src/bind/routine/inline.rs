@@ -437,7 +437,7 @@ fn body_expression(
     inner.statement.routines.is_probing = binder.statement.routines.is_probing;
     inner.statement.effects.names_set_config = Some(set_config::may_change_settings(binder));
     inner.source.is_in_definition = crate::bind::end_user::is_in_definition(binder);
-    inner.source.is_in_rule = crate::bind::rule_calls::is_in_rule(binder);
+    inner.source.is_in_rule = crate::bind::rule_calls::is_in_rule(&binder.source);
     inner.source.has_default_formats = binder.source.has_default_formats;
     inner.statement.routines.is_unchecked =
         binder.statement.routines.is_unchecked || binder.definition.is_view();
@@ -480,8 +480,6 @@ fn body_expression(
     let body = inner.coerce_exactly(body, callee.returns).ok()?;
     if inner.statement.calls.routines {
         read_scope::note_call(&mut binder.statement, &binder.source);
-        let called = &mut inner.statement.effects.indirect_calls;
-        binder.statement.effects.indirect_calls.append(called);
     }
     binder
         .statement
@@ -500,11 +498,9 @@ fn body_expression(
         .effects
         .owners
         .extend(inner.statement.effects.owners);
-    binder
-        .statement
-        .routines
-        .called
-        .extend(inner.statement.routines.called);
+    let (outer, own) = (&mut binder.statement.routines, inner.statement.routines);
+    outer.called.extend(own.called);
+    outer.indirect.extend(own.indirect);
     Some(body)
 }
 

@@ -63,6 +63,8 @@ const KEYWORDS: [&str; 7] = [
 /// The binder's state for calls of functions and procedures.
 #[derive(Default)]
 pub(super) struct RoutineState {
+    /// See [`super::Bound::indirect_calls`].
+    pub indirect: Vec<Arc<Routine>>,
     /// The functions whose bodies are being inlined.
     inlining: Vec<CollectionId>,
     /// The owners of those functions, and of the tables and domains whose rules are being bound.
@@ -835,7 +837,8 @@ impl Binder<'_> {
         };
         self.pin_type(returns);
         Ok(Callee {
-            is_of_rule: super::rule_calls::note(self, &routine),
+            is_of_rule: self.context.session.inputs.is_restricted
+                && super::rule_calls::note(&mut self.statement, &self.source, &routine),
             routine,
             parameters,
             columns: fields_of(returns),
