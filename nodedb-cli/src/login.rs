@@ -25,7 +25,7 @@ use crate::{URL, guard, not_connected};
 const TOKEN: &str = "NODEDB_TOKEN";
 
 /// The parameters of libpq that protect a connection, and the variables that have their defaults.
-const PROTECTIONS: [(&str, &str); 11] = [
+pub const PROTECTIONS: [(&str, &str); 11] = [
     ("channel_binding", "PGCHANNELBINDING"),
     ("gssencmode", "PGGSSENCMODE"),
     ("require_auth", "PGREQUIREAUTH"),
@@ -135,12 +135,12 @@ pub async fn connect(url: &str) -> Result<Client, Failure> {
 /// Connects as [`connect`] does, but keeps the default settings. The session must run only statements that the user has
 /// written or asked for, and queries whose names all have a schema.
 pub async fn connect_as_user(url: &str) -> Result<Client, Failure> {
-    with_credentials(url, Client::connect_exclusive_to).await
+    with_credentials(parse(url)?, Client::connect_exclusive_to).await
 }
 
 /// Connects as [`connect_as_user`] does, but over PostgreSQL's protocol.
 pub async fn connect_postgres_as_user(url: &str) -> Result<tokio_postgres::Client, Failure> {
-    with_credentials(url, async |url: &Url| {
+    with_credentials(parse(url)?, async |url: &Url| {
         open_postgres(url, url.database(), false).await
     })
     .await
@@ -151,9 +151,20 @@ pub async fn connect_postgres(url: &str) -> Result<tokio_postgres::Client, Failu
     Ok(log_in_postgres(url).await?.0)
 }
 
+/// Connects as [`connect_postgres`] does, but without the [`PROTECTIONS`] of the environment, which describe an import's source.
+pub async fn connect_to_target(url: &str) -> Result<tokio_postgres::Client, Failure> {
+    with_credentials(Url::parse(url)?, async |url: &Url| {
+        connect_guarded(url, false).await
+    })
+    .await
+}
+
 /// Connects as [`connect_postgres`] does, and prints the server's notices and warnings to standard error.
 pub async fn connect_with_notices(url: &str) -> Result<tokio_postgres::Client, Failure> {
-    with_credentials(url, async |url: &Url| connect_guarded(url, true).await).await
+    with_credentials(parse(url)?, async |url: &Url| {
+        connect_guarded(url, true).await
+    })
+    .await
 }
 
 /// Connects as [`connect_postgres`] does, with the credentials of the URL.
@@ -166,7 +177,7 @@ pub async fn connect_guarded(
 
 /// Connects as [`connect_postgres`] does, and also returns the URL with the credentials that the server has accepted.
 pub async fn log_in_postgres(url: &str) -> Result<(tokio_postgres::Client, Url), Failure> {
-    with_credentials(url, async |url: &Url| {
+    with_credentials(parse(url)?, async |url: &Url| {
         Ok((connect_to_database(url, url.database()).await?, url.clone()))
     })
     .await
@@ -277,10 +288,9 @@ fn parse(url: &str) -> Result<Url, Failure> {
 
 /// Calls `open` with the URL and the credentials that are known. On a terminal it asks for a password that is missing.
 async fn with_credentials<T>(
-    url: &str,
+    url: Url,
     open: impl AsyncFn(&Url) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let url = parse(url)?;
     if !url.secret().is_empty() {
         return open(&url).await;
     }

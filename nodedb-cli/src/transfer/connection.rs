@@ -21,24 +21,14 @@ use tokio_postgres::{Client, Config, NoTls, config};
 
 use crate::login;
 
-/// The keywords and their variables.
-const VARIABLES: [(&str, &str); 18] = [
+/// The keywords and their variables, besides [`login::PROTECTIONS`].
+const VARIABLES: [(&str, &str); 8] = [
     ("application_name", "PGAPPNAME"),
-    ("channel_binding", "PGCHANNELBINDING"),
     ("connect_timeout", "PGCONNECT_TIMEOUT"),
     ("dbname", "PGDATABASE"),
-    ("gssencmode", "PGGSSENCMODE"),
     ("host", "PGHOST"),
     ("options", "PGOPTIONS"),
     ("port", "PGPORT"),
-    ("require_auth", "PGREQUIREAUTH"),
-    ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
-    ("sslcert", "PGSSLCERT"),
-    ("sslcrl", "PGSSLCRL"),
-    ("sslcrldir", "PGSSLCRLDIR"),
-    ("sslkey", "PGSSLKEY"),
-    ("sslmode", "PGSSLMODE"),
-    ("sslrootcert", "PGSSLROOTCERT"),
     ("user", "PGUSER"),
     ("user", "USER"),
 ];
@@ -56,7 +46,7 @@ fn defaults() -> Vec<(&'static str, String)> {
         let path = std::env::home_dir()?.join(".postgresql").join(name);
         path.exists().then(|| (keyword, path.display().to_string()))
     };
-    let all = VARIABLES.into_iter().filter_map(variable);
+    let all = (VARIABLES.into_iter().chain(login::PROTECTIONS)).filter_map(variable);
     let last = [
         ("host", "localhost".to_owned()),
         ("user", "postgres".to_owned()),

@@ -26,7 +26,7 @@ pub(super) struct Target(Client);
 
 impl Target {
     pub async fn connect(url: &str) -> Result<Target> {
-        let client = crate::login::connect_postgres(url).await?;
+        let client = crate::login::connect_to_target(url).await?;
         let settings = "SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; \
             SET IntervalStyle = postgres; SET check_function_bodies = off; SET statement_timeout = 0";
         ask(&client, settings).await?;

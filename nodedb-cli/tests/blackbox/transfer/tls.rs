@@ -90,7 +90,7 @@ async fn the_url_and_the_environment_say_how_the_source_is_verified() {
             "import",
             &url,
             "--url",
-            &format!("ndb://nodedb@{}/nodedb", target.pg),
+            &format!("postgres://nodedb@{}/nodedb", target.pg),
         ]);
         command
             .current_dir(folder.path())
