@@ -17,6 +17,7 @@ from .site import Site
 
 CHECKS = {
     "upgrade": upgrades.check,
+    "release": upgrades.check_release,
     "kubernetes": kubernetes.check,
     "kubernetes_groups": kubernetes.check_groups,
     "replicas": replicas.check,
@@ -52,9 +53,9 @@ def run_isolated(name):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--ndb", required=True, type=os.path.abspath)
-    parser.add_argument("--old", type=os.path.abspath, help="an older binary to upgrade from, instead of a capped one")
+    parser.add_argument("--old", type=os.path.abspath, help="the binary of a release, for the check `release`")
     parser.add_argument("--long", action="store_true", help="more commits and restarts, and the console in Chromium")
-    parser.add_argument("--only", choices=CHECKS, nargs="+", default=list(CHECKS))
+    parser.add_argument("--only", choices=CHECKS, nargs="+")
     parser.add_argument("--jobs", type=int, default=3)
     parser.add_argument("--inside", nargs=2, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
@@ -62,8 +63,11 @@ def main():
         name, folder = arguments.inside
         with Site(arguments, folder) as site:
             return CHECKS[name](site)
+    chosen = arguments.only or [name for name in CHECKS if name != "release" or arguments.old]
+    if "release" in chosen and not arguments.old:
+        parser.error("the check `release` needs --old")
     with concurrent.futures.ThreadPoolExecutor(arguments.jobs) as pool:
-        passed = list(pool.map(run_isolated, arguments.only))
+        passed = list(pool.map(run_isolated, chosen))
     print(f"deployment: {passed.count(True)} passed {passed.count(False)} failed")
     sys.exit(0 if all(passed) else 1)
 

@@ -1,4 +1,7 @@
-"""Three nodes go from cluster version 3 to the newest under load, one at a time, and lose no commit."""
+"""Three nodes go to the newest cluster version under load, one at a time, and lose no commit.
+
+They begin at version 3, as this binary with a cap, or as the binary of a release.
+"""
 
 import itertools
 import struct
@@ -8,7 +11,9 @@ from pathlib import Path
 
 import psycopg
 
-from .site import connect, eventually, leader, ready, same, sql, until
+from testbed.server import Server
+
+from .site import Site, connect, eventually, leader, ready, same, sql, until
 
 CAP = {"NODEDB_TEST_CLUSTER_VERSION": "3"}
 # Enough for a compressed Raft entry.
@@ -76,14 +81,45 @@ def check_nothing_is_erased(node):
     eventually(node, "CHECK CLUSTER", [])
 
 
+def check_commits(nodes: list[Server], load: Load) -> None:
+    """Stops the load. Every node must have each acknowledged commit, whole."""
+    load.stop()
+
+    for node in nodes:
+        rows = until("the rows", lambda: sql(node, f"SELECT id, body = {BODY} FROM t", options="-c follower_reads=on"))
+        ids = {id_ for id_, is_right in rows if is_right}
+        same((len(ids), set(load.acknowledged) - ids), (len(rows), set()))
+        same({-id_ for id_ in ids}, ids)
+    eventually(nodes[0], "CHECK CLUSTER", [])
+    pause = max(b - a for a, b in itertools.pairwise(sorted(load.acknowledged.values())))
+    print(f"  {len(load.acknowledged)} acknowledged commits are on all nodes; the longest pause was {pause:.1f} s")
+
+
+def check_release(site: Site) -> None:
+    """Upgrades a cluster of the binary `--old` from its highest cluster version, the leader last."""
+    nodes = site.cluster(3, binary=site.old)
+    eventually(nodes[0], "CREATE TABLE IF NOT EXISTS t (id INT PRIMARY KEY, body TEXT)", [])
+    load, last = Load(nodes), leader(nodes)
+    load.advance(100)
+    print(f"  from cluster version {sql(last, 'SELECT min(active_version) FROM ndb_nodes')[0][0]}")
+    for node in sorted(nodes, key=lambda node: node is last):
+        same(node.stop(), 0)
+        node.ndb = site.binary
+        node.start()
+        ready(*nodes)
+        load.advance(100)
+    eventually(last, "SELECT active_version FROM ndb_nodes", [(10,)] * 3)
+    load.advance(100)
+    check_commits(nodes, load)
+
+
 def check(site):
-    old = {"binary": site.old, **CAP} if site.old else CAP
-    first, second, third = nodes = site.cluster(3, **old)
+    first, second, third = nodes = site.cluster(3, **CAP)
     eventually(first, "CREATE TABLE IF NOT EXISTS t (id INT PRIMARY KEY, body TEXT)", [])
     load, commits = Load(nodes), 150 if site.is_long else 15
 
     def start(node, is_new):
-        node.ndb, node.environment = (site.binary, {}) if is_new else (site.old or site.binary, CAP)
+        node.environment = {} if is_new else CAP
         node.start()
         ready(*nodes)
         load.advance(commits)
@@ -131,19 +167,10 @@ def check(site):
     until("compressed entries", lambda: all(max(new_records(node, 4), default=0) > 1000 for node in nodes))
     victim = leader(nodes)
     victim.kill()
-    same(site.refused("version", "serve", "--data-dir", victim.data_dir, "--cluster-port", "0", **old).returncode, 4)
+    same(site.refused("version", "serve", "--data-dir", victim.data_dir, "--cluster-port", "0", **CAP).returncode, 4)
     start(victim, True)
-    site.refused("cluster version 10 is active", "serve", "--data-dir", "late", *site.joining(first), **old)
+    site.refused("cluster version 10 is active", "serve", "--data-dir", "late", *site.joining(first), **CAP)
     eventually(first, "SELECT key_generation FROM ndb_nodes", [(1,)] * 3)
     site.ndb("cluster", "rotate-keys", "--data-dir", first.data_dir)
     load.advance(commits)
-    load.stop()
-
-    for node in nodes:
-        rows = until("the rows", lambda: sql(node, f"SELECT id, body = {BODY} FROM t", options="-c follower_reads=on"))
-        ids = {id_ for id_, is_right in rows if is_right}
-        same((len(ids), set(load.acknowledged) - ids), (len(rows), set()))
-        same({-id_ for id_ in ids}, ids)
-    eventually(first, "CHECK CLUSTER", [])
-    pause = max(b - a for a, b in itertools.pairwise(sorted(load.acknowledged.values())))
-    print(f"  {len(load.acknowledged)} acknowledged commits are on all nodes; the longest pause was {pause:.1f} s")
+    check_commits(nodes, load)
