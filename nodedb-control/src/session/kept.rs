@@ -117,7 +117,7 @@ fn terminator(registered: &Registered) -> impl Fn(Failure) + Send + Sync + use<>
             detail = reason.detail(),
             "a session was terminated to free its memory"
         );
-        cancel.terminate_for(reason);
+        cancel.with_call(|own| own.terminate_for(reason.clone()));
     }
 }
 

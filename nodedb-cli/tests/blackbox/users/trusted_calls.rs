@@ -1,12 +1,14 @@
 //! A restricted session cannot learn the result of a trusted routine and undo its writes.
 
-use tokio_postgres::Client;
+use std::time::{Duration, Instant};
+
+use tokio_postgres::{Client, NoTls};
 
 use super::postgres;
-use super::revoked::outcome;
+use super::revoked::{outcome, until_closed};
 use crate::http::{JSON, request};
 use crate::load::rows;
-use crate::server::{Folder, Server, serving};
+use crate::server::{Folder, HANG_MAX, Server, serving};
 
 const SCHEMA: &str = "
     CREATE USER app;
@@ -274,4 +276,127 @@ async fn a_spent_budget_refuses_the_right_guess_too() {
     for guess in ["SELECT opens(1)", "SELECT opens(7)"] {
         assert_eq!(outcome(&app, guess).await, "53N01", "{guess}");
     }
+}
+
+/// Lets the client lock the counter. The sequence shows that a wrong guess is about to wait for that lock.
+const LOCKABLE: &str = "
+    CREATE SEQUENCE begun;
+    ALTER TABLE safe ADD note text DEFAULT repeat('x', 100);
+    CREATE OR REPLACE FUNCTION opens(guess int) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER AS $$BEGIN
+        IF guess = (SELECT pin FROM safe) THEN RETURN true; END IF;
+        PERFORM nextval('begun');
+        PERFORM FROM safe FOR UPDATE;
+        UPDATE safe SET failures = failures + 1;
+        RETURN false;
+    END$$;
+    GRANT SELECT (failures), UPDATE (failures) ON safe TO app;
+    GRANT RESTRICTED ACCESS ON safe";
+const LOCK: &str = "BEGIN; SELECT failures FROM safe FOR UPDATE";
+
+async fn until_true(owner: &Client, sql: &str) {
+    let began = Instant::now();
+    while outcome(owner, sql).await != "t" {
+        assert!(began.elapsed() < HANG_MAX, "{sql}");
+        // reason: nothing tells a client of these changes.
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Waits until a call has found its guess wrong.
+async fn until_begun(owner: &Client) {
+    until_true(owner, "SELECT is_called FROM begun").await;
+    rows(owner, "SELECT setval('begun', 1, false)").await;
+}
+
+#[tokio::test]
+async fn no_lock_and_no_interruption_undoes_a_call() {
+    let folder = Folder::new("trusted-lock");
+    let (server, owner, token) = start(&folder).await;
+    rows(&owner, LOCKABLE).await;
+    let login = async || postgres(server.pg, "token", &token).await.expect("a login");
+    let headers = format!("{JSON}Authorization: Bearer {token}\r\n");
+    let hang_up = async |what: &str, body: &str| {
+        tokio::select! {
+            reply = request(&server, what, &headers, body.as_bytes()) => assert_eq!(reply.status, 200),
+            () = until_begun(&owner) => {}
+        }
+    };
+    for way in ["lock_timeout", "cancel", "query", "rest"] {
+        let (holder, app) = (login().await, login().await);
+        assert_eq!(outcome(&holder, LOCK).await, "0");
+        match way {
+            "lock_timeout" => {
+                rows(&app, "SET lock_timeout = 1").await;
+                assert_eq!(outcome(&app, "SELECT opens(1)").await, "f");
+                assert_eq!(outcome(&app, "SHOW lock_timeout").await, "1ms");
+            }
+            "cancel" => {
+                let cancel = async {
+                    until_begun(&owner).await;
+                    app.cancel_token().cancel_query(NoTls).await.expect("sent");
+                };
+                tokio::join!(outcome(&app, "SELECT opens(1)"), cancel);
+            }
+            "query" => hang_up("POST /v1/query", r#"{"sql": "SELECT opens(1)"}"#).await,
+            _ => hang_up("POST /rest/v1/rpc/opens", r#"{"guess": 1}"#).await,
+        }
+        until_true(&owner, "SELECT failures = 1 FROM safe").await;
+        until_closed(&holder).await;
+        let reset = "UPDATE safe SET failures = 0; SELECT setval('begun', 1, false)";
+        rows(&owner, reset).await;
+    }
+}
+
+#[tokio::test]
+async fn no_conflict_and_no_other_session_undoes_a_call() {
+    let folder = Folder::new("trusted-conflict");
+    let (server, owner, token) = start(&folder).await;
+    rows(&owner, LOCKABLE).await;
+    let budget = "ALTER ROLE app BUDGET (written_bytes_per_day = '2kB')";
+    rows(&owner, budget).await;
+    let login = async || postgres(server.pg, "token", &token).await.expect("a login");
+    let (app, spender, writer) = (login().await, login().await, server.connect().await);
+    for (guess, spends) in [
+        (
+            "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT opens(1); ROLLBACK",
+            false,
+        ),
+        ("SELECT opens(1)", true),
+    ] {
+        let change = "SELECT setval('begun', 1, false); BEGIN; UPDATE safe SET pin = pin";
+        rows(&writer, change).await;
+        let meanwhile = async {
+            until_begun(&owner).await;
+            for id in (0..1000).take_while(|_| spends) {
+                if outcome(&spender, &format!("INSERT INTO notes VALUES ({id})")).await == "53N01" {
+                    break;
+                }
+            }
+            rows(&writer, "COMMIT").await;
+        };
+        let (answer, ()) = tokio::join!(outcome(&app, guess), meanwhile);
+        assert_eq!((&*answer, &*counted(&owner).await), ("f", "1"), "{guess}");
+    }
+}
+
+#[tokio::test]
+async fn a_superuser_stops_a_call() {
+    let folder = Folder::new("trusted-stop");
+    let (server, owner, token) = start(&folder).await;
+    rows(&owner, LOCKABLE).await;
+    rows(
+        &owner,
+        "ALTER ROLE app BUDGET (statement_timeout = 'unlimited')",
+    )
+    .await;
+    let app = postgres(server.pg, "token", &token).await.expect("a login");
+    let writer = server.connect().await;
+    rows(&writer, LOCK).await;
+    let stop = async {
+        until_begun(&owner).await;
+        let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE usename = 'app'";
+        assert_eq!(outcome(&owner, cancel).await, "t");
+    };
+    let (answer, ()) = tokio::join!(outcome(&app, "SELECT opens(1)"), stop);
+    assert_eq!(answer, "57014");
 }

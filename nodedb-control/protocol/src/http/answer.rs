@@ -1,6 +1,7 @@
 //! Runs the statements of a request in a session, and sends the reply.
 
 use nodedb_transaction::node::Counters;
+use nodedb_transaction::node::cancel::after_shield;
 use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::{Failure, Result};
 use serde_json::json;
@@ -19,7 +20,7 @@ pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body)
     let node = session.worker().node.clone();
     let is_whole = query.is_list && !session.is_in_transaction();
     let mut statement = None;
-    let closed = body.closed();
+    let closed = after_shield(body.closed());
     let cancel = session.cancel().clone();
     let ended = tokio::select! {
         ended = query.named.watch(&cancel, run(session, query, is_whole, &mut body, &mut statement)) => Some(ended),

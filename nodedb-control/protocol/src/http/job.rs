@@ -8,6 +8,7 @@ use futures::future::LocalBoxFuture;
 use nodedb_control::session::Session;
 use nodedb_control::worker::pool::Purpose;
 use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::cancel::after_shield;
 use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::Result;
@@ -39,7 +40,7 @@ pub(super) async fn run<T: Send + 'static>(
                 };
                 let done = tokio::select! {
                     done = work => done,
-                    () = sender.cancellation() => return,
+                    () = after_shield(sender.cancellation()) => return,
                     () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
                 };
                 // The client may be gone.

@@ -25,6 +25,7 @@ use nodedb_bridge::expression::{BatchExpression, Input, Rewrite, RowRewrite};
 use nodedb_bridge::plan::Source;
 use nodedb_transaction::background::{BackgroundJob, JobContext};
 use nodedb_transaction::catalog::system;
+use nodedb_transaction::node::cancel::after_shield;
 use nodedb_transaction::node::principal::PrincipalId;
 use nodedb_transaction::node::space::charge_reserve;
 use nodedb_transaction::node::{Counters, Worker};
@@ -128,7 +129,7 @@ pub(super) async fn answer(session: &mut Session, query: &Query, key: &Key, mut 
     let mut statement = None;
     body.most = REPLY_BYTES_MAX;
     body.is_kept = true;
-    let closed = body.closed();
+    let closed = after_shield(body.closed());
     let cancel = session.cancel().clone();
     let ended = tokio::select! {
         ended = query.named.watch(&cancel, run(session, query, key, &mut body, &mut statement)) => Some(ended),

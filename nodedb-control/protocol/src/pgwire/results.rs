@@ -11,6 +11,7 @@ use futures::future::{Either, select};
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_transaction::node::Counters;
+use nodedb_transaction::node::cancel::{after_shield, is_task_shielded};
 use nodedb_types::{Failure, Result};
 
 use super::frame::Format;
@@ -46,11 +47,12 @@ pub(super) async fn watched<T>(
     let notices = socket.notices.clone();
     loop {
         let next = poll_fn(|cx| match work.as_mut().poll(cx) {
-            Poll::Pending if notices.is_empty() => Poll::Pending,
+            // A client that does not read them would stall a shielded call.
+            Poll::Pending if notices.is_empty() || is_task_shielded() => Poll::Pending,
             Poll::Pending => Poll::Ready(None),
             Poll::Ready(output) => Poll::Ready(Some(output)),
         });
-        let output = match select(next, pin!(socket.gone())).await {
+        let output = match select(next, pin!(after_shield(socket.gone()))).await {
             Either::Left((output, _)) => output,
             Either::Right(((), _)) => return Err(End::Gone),
         };

@@ -12,7 +12,8 @@
 //! | [`restricted`] | calls by schema changes, loads and jobs, which may only read |
 //! | [`isolated`] | calls that run as another role than the session's current one |
 //! | [`unchecked`] | the snapshot of calls while a restricted statement has rows that can still be refused |
-//! | [`trusted_writes`] | the calls of a restricted session that commit by themselves |
+//! | [`trusted_writes`] | which calls of a restricted session commit by themselves |
+//! | [`separate`] | what keeps the client from undoing such a call |
 //! | [`definition`] | the session's part of `CREATE FUNCTION` |
 
 mod aggregate;
@@ -24,6 +25,7 @@ pub(super) mod isolated;
 mod merged_reranks;
 pub(super) mod model_calls;
 mod restricted;
+mod separate;
 mod sql;
 pub(super) mod trusted_writes;
 mod unchecked;
@@ -42,7 +44,7 @@ use nodedb_query::restricted::RESPONSE_SETTINGS;
 use nodedb_query::settings::Settings;
 use nodedb_transaction::catalog::system::REPLIES;
 use nodedb_transaction::node::activity::Protocol;
-use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::cancel::{Deadline, Shield};
 use nodedb_transaction::transaction::Command;
 use nodedb_transaction::transaction::payments::pay_for_new_row;
 use nodedb_transaction::transaction::routine_calls::{Invocation, Returned, UncheckedRows};
@@ -55,12 +57,9 @@ use super::plpgsql::call::run_plpgsql;
 use super::transaction::Separate;
 use super::{Session, services};
 use isolated::Isolated;
+use separate::{RESERVE_BYTES, Reserve, is_conflict};
 use sql::run_sql;
 use unchecked::Visibility;
-
-/// What must be left of `written_bytes_per_day` before a call, in bytes, unless a quarter of that limit is less. A client
-/// that has spent its budget could otherwise make only the branches fail that write.
-const RESERVE_BYTES: u64 = 64 << 10;
 
 /// The caller of a SQL routine keeps the arguments, and so does the statement of its body.
 const ARGUMENT_COPIES: usize = 2;
@@ -105,18 +104,27 @@ impl Session {
 
     /// Fails with 25006 or 25001 if the session's transaction does not let a call of `routine` commit by itself, and with
     /// 53N01 if the budget has no room for its writes.
-    fn check_separable(&self, routine: &Routine, deadline: &Deadline) -> Result<()> {
+    fn check_separable(&self, routine: &Routine, deadline: &Deadline) -> Result<Option<Reserve>> {
         self.check_writable(&routine.signature())?;
         if self.block.has_written.get() {
             return Err(trusted_writes::after_writes(routine));
         }
-        if let Some(meter) = deadline.write_meter() {
-            let daily = super::budget::limit(self, Limit::WrittenBytesPerDay);
-            let bytes = daily.map_or(RESERVE_BYTES, |own| RESERVE_BYTES.min(own.div_ceil(4)));
-            meter.take(bytes, 0)?;
-            meter.refund(bytes);
+        let Some(allowance) = &self.activity().allowance else {
+            return Ok(None);
+        };
+        let needed = |limit| Some(allowance.limit(limit)?.div_ceil(4).min(RESERVE_BYTES));
+        if let Some(bytes) = needed(Limit::SystemBytesPerDay) {
+            let now_ns = self.worker.runtime.now_ns();
+            drop(allowance.pay(Limit::SystemBytesPerDay, bytes, now_ns)?);
         }
-        Ok(())
+        let (Some(meter), Some(bytes)) =
+            (deadline.write_meter(), needed(Limit::WrittenBytesPerDay))
+        else {
+            return Ok(None);
+        };
+        meter.take(bytes, 0)?;
+        let meter = meter.clone();
+        Ok(Some(Reserve { meter, bytes }))
     }
 
     /// Like [`Session::check_separable`], for the calls that a statement makes through views and domains. Call it before the
@@ -140,17 +148,91 @@ impl Session {
         may_commit: bool,
     ) -> LocalBoxFuture<'a, Result<Returned>> {
         Box::pin(async move {
-            self.check_separable(&call.callee.routine, deadline)?;
-            let separate = Separate::begin(self);
-            separate.session.write_commit_mark(deadline).await?;
-            let returned = separate.session.invoke(call, deadline, None, may_commit);
-            let returned = returned.await?;
-            // The deferred checks must not read as a stable routine around this call does.
-            let _nested = separate.session.enter_routine(deadline, None)?;
-            separate.commit(deadline).await?;
-            self.inner.commit_mark.take();
-            Ok(returned)
+            // The client can stop its statement between two calls.
+            deadline.yield_now().await?;
+            let reserve = self.check_separable(&call.callee.routine, deadline)?;
+            let shield = Shield::new(&deadline.cancel);
+            deadline.check()?;
+            let allowance = self.activity().allowance.as_ref();
+            let most_ms = allowance.and_then(|own| own.limit(Limit::StatementTimeout));
+            let own = Deadline {
+                cancel: shield.call.clone(),
+                deadline_ns: most_ms.map(|ms| deadline.runtime.now_ns() + ms * 1_000_000),
+                ..deadline.clone()
+            };
+            let has_timeout = self.settings.lock_timeouts().lock_timeout_ns.is_some();
+            let of_client = has_timeout.then(|| self.settings.get("lock_timeout"));
+            let of_client = of_client.transpose()?;
+            if has_timeout {
+                self.settings.restore("lock_timeout", "0");
+            }
+            let returned = self.repeat_call(&call, own, reserve, may_commit).await;
+            if let Some(value) = of_client {
+                self.settings.restore("lock_timeout", &value);
+            }
+            returned
         })
+    }
+
+    /// Runs a call until it has committed, or has failed for a reason that no other session has caused.
+    async fn repeat_call(
+        &mut self,
+        call: &Invocation,
+        mut deadline: Deadline,
+        mut reserve: Option<Reserve>,
+        may_commit: bool,
+    ) -> Result<Returned> {
+        // The budget's failure, once the call runs on the reserve.
+        let mut exceeded = None;
+        loop {
+            let failure = match self.attempt_call(call, &deadline, may_commit).await {
+                Ok(returned) => {
+                    if exceeded.is_some()
+                        && let Some(spent) = &mut reserve
+                    {
+                        spent.bytes = 0;
+                    }
+                    return Ok(returned);
+                }
+                Err(failure) => failure,
+            };
+            if Limit::WrittenBytesPerDay.has_caused(&failure) {
+                match (&reserve, exceeded) {
+                    (Some(own), None) => {
+                        deadline.pool = Some(own.pool(&self.worker.node, self.principal()))
+                    }
+                    (_, first) => return Err(first.unwrap_or(failure)),
+                }
+                exceeded = Some(failure);
+            } else if !is_conflict(&failure) {
+                return Err(failure);
+            }
+            deadline.yield_now().await?;
+            deadline.check()?;
+        }
+    }
+
+    async fn attempt_call(
+        &mut self,
+        call: &Invocation,
+        deadline: &Deadline,
+        may_commit: bool,
+    ) -> Result<Returned> {
+        let call = Invocation {
+            callee: call.callee.clone(),
+            arguments: call.arguments.clone(),
+            trigger: None,
+            role: call.role,
+        };
+        let separate = Separate::begin(self);
+        separate.session.write_commit_mark(deadline).await?;
+        let returned = separate.session.invoke(call, deadline, None, may_commit);
+        let returned = returned.await?;
+        // The deferred checks must not read as a stable routine around this call does.
+        let _nested = separate.session.enter_routine(deadline, None)?;
+        separate.commit(deadline).await?;
+        self.inner.commit_mark.take();
+        Ok(returned)
     }
 
     /// Has the first call that commits by itself also write `row` to `sys.replies`. The row has `bytes` of data.

@@ -4,13 +4,15 @@
 //! through [`Deadline::guard`], which fails with 57014; dropping the reply readers then stops the work on the cores. A
 //! write that has been sent is never abandoned, because its outcome would be unknown. So writes check the deadline
 //! before they send.
+//!
+//! A [`Shield`] delays all of that while a session runs a call that its client must not stop (S4).
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::Poll;
 
 use nodedb_bridge::budget::account::{MemoryAccount, MemoryPool};
@@ -39,6 +41,71 @@ pub struct Cancel {
     task: OnceLock<Arc<Cancel>>,
     /// What the running statement has fetched from a tablespace, with the statements that are nested in it.
     pub(crate) cold_bytes: std::sync::atomic::AtomicU64,
+    /// Whether a [`Shield`] keeps the flags from waking anybody.
+    is_shielded: AtomicBool,
+    /// The flag of the shielded call that is running.
+    call: Mutex<Option<Arc<Cancel>>>,
+    /// Whether this is the flag of a shielded call.
+    pub(crate) is_of_call: bool,
+}
+
+/// Keeps a cancel request, a timeout, a termination and a disconnection from abandoning a call. They take effect when the
+/// shield is dropped.
+pub struct Shield {
+    session: Arc<Cancel>,
+    task: Option<Arc<Cancel>>,
+    /// The flag for the deadline of the call. Only [`Cancel::with_call`] reaches it.
+    pub call: Arc<Cancel>,
+}
+
+impl Shield {
+    /// Shields a session and the calling task.
+    pub fn new(session: &Arc<Cancel>) -> Shield {
+        let call = Arc::new(Cancel {
+            cold_bytes: session.cold_bytes.load(Ordering::Relaxed).into(),
+            is_of_call: true,
+            ..Cancel::default()
+        });
+        *session.call() = Some(call.clone());
+        let shield = Shield {
+            session: session.clone(),
+            task: TASK.try_with(Arc::clone).ok(),
+            call,
+        };
+        shield.set(true);
+        shield
+    }
+
+    fn set(&self, is_shielded: bool) {
+        for flag in self.task.iter().chain([&self.session]) {
+            flag.is_shielded.store(is_shielded, Ordering::SeqCst);
+            flag.waiters.notify_waiters();
+        }
+    }
+}
+
+impl Drop for Shield {
+    fn drop(&mut self) {
+        let cold_bytes = self.call.cold_bytes.load(Ordering::Relaxed);
+        self.session.cold_bytes.store(cold_bytes, Ordering::Relaxed);
+        *self.session.call() = None;
+        self.set(false);
+    }
+}
+
+/// Whether the calling task runs a call under a [`Shield`].
+pub fn is_task_shielded() -> bool {
+    TASK.try_with(|task| task.is_shielded()).unwrap_or(false)
+}
+
+/// Awaits `end`, and then the end of the calling task's [`Shield`]. A listener must wrap each event in this at which it
+/// drops a running statement, such as a disconnection.
+pub async fn after_shield<T>(end: impl Future<Output = T>) -> T {
+    let output = end.await;
+    if let Ok(task) = TASK.try_with(Arc::clone) {
+        task.until(&AtomicBool::new(true)).await;
+    }
+    output
 }
 
 tokio::task_local! {
@@ -84,6 +151,22 @@ impl Cancel {
         let done = budget::supervise(review, work);
         WATCHED.set(None);
         done
+    }
+
+    pub(crate) fn is_shielded(&self) -> bool {
+        self.is_shielded.load(Ordering::SeqCst)
+    }
+
+    fn call(&self) -> std::sync::MutexGuard<'_, Option<Arc<Cancel>>> {
+        self.call.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies `stop` to this flag, and to that of a shielded call. It is for administrators and for the node itself.
+    pub fn with_call(&self, stop: impl Fn(&Cancel)) {
+        stop(self);
+        if let Some(call) = &*self.call() {
+            stop(call);
+        }
     }
 
     /// Stops the statement that runs now, if there is one.
@@ -155,12 +238,12 @@ impl Cancel {
         self.raised.load(Ordering::SeqCst)
     }
 
-    /// Waits until one of the flags is set.
+    /// Waits until one of the flags is set, and no [`Shield`] delays it.
     async fn until(&self, flag: &AtomicBool) {
         loop {
             // It gets every notification from here on, also before it is polled.
             let changed = self.waiters.notified();
-            if flag.load(Ordering::SeqCst) {
+            if flag.load(Ordering::SeqCst) && !self.is_shielded() {
                 return;
             }
             changed.await;
@@ -229,9 +312,9 @@ impl Deadline {
             if raised.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(self.cancel.why()));
             }
-            let late = alarm
-                .as_mut()
-                .is_some_and(|a| a.as_mut().poll(cx).is_ready());
+            // The end of a shield wakes `raised`.
+            let late = !self.cancel.is_shielded()
+                && (alarm.as_mut()).is_some_and(|a| a.as_mut().poll(cx).is_ready());
             if late {
                 Poll::Ready(Err(timed_out()))
             } else {

@@ -114,7 +114,7 @@ impl Registry {
     /// Cancels all running statements with 57P01.
     pub fn cancel_for_shutdown(&self) {
         for entry in self.entries().values() {
-            entry.cancel.raise_for_shutdown();
+            entry.cancel.with_call(Cancel::raise_for_shutdown);
         }
     }
 
@@ -122,7 +122,7 @@ impl Registry {
     pub fn end_those(&self, is_gone: impl Fn(&Activity) -> bool) {
         for entry in self.entries().values() {
             if is_gone(&entry.activity) {
-                entry.cancel.terminate();
+                entry.cancel.with_call(Cancel::terminate);
             }
         }
     }
@@ -160,6 +160,12 @@ impl Registry {
             activity.failed("", &reason);
             cancel.terminate_for(reason);
         }
+    }
+
+    /// Whether a session runs a call under a [`super::cancel::Shield`].
+    pub(crate) fn is_shielded(&self, session: SessionId) -> bool {
+        let open = self.entries();
+        (open.get(&session.0)).is_some_and(|entry| entry.cancel.is_shielded())
     }
 
     /// Returns the activity of a session, or `None` if the session has ended.
@@ -211,8 +217,8 @@ impl Registry {
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
         match signal {
-            Signal::Cancel => entry.cancel.raise(),
-            Signal::Terminate => entry.cancel.terminate(),
+            Signal::Cancel => entry.cancel.with_call(Cancel::raise),
+            Signal::Terminate => entry.cancel.with_call(Cancel::terminate),
         }
         Ok(true)
     }

@@ -12,7 +12,7 @@ use nodedb_bridge::request::Op;
 use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_types::{Failure, Result, SqlState, TxnId};
 
-use super::preemption::preempt_until;
+use super::preemption::{Waiter, preempt_until};
 use super::{Command, StatementContext};
 use crate::node::activity::RowLockWait;
 
@@ -53,12 +53,12 @@ pub(super) async fn unless_in_cycle<T>(
         let mut work = std::pin::pin!(work);
         let first = lock_timeouts.deadlock_after_ns.unwrap_or(u64::MAX);
         let mut pause = first;
-        let mut shown = None;
+        let (mut shown, preempting) = (None, Waiter::of(context, who));
         loop {
             let at = context.worker.runtime.now_ns().saturating_add(pause);
-            let alarm: LocalBoxFuture<'_, ()> = if context.lock_timeouts.preempts {
+            let alarm: LocalBoxFuture<'_, ()> = if let Some(waiter) = preempting {
                 let graph = async || lock_waits(context).await;
-                Box::pin(preempt_until(&context.worker, who, at, graph))
+                Box::pin(preempt_until(&context.worker, waiter, at, graph))
             } else {
                 context.worker.runtime.sleep_until(at)
             };
