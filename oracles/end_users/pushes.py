@@ -114,8 +114,8 @@ def work_of_others(site):
         UPDATE posts SET body = repeat('"', 40000) WHERE id = 1;
         ALTER ROLE $role BUDGET (system_bytes_per_day = '64kB', transaction_bytes = '128kB')""")
     site.same(refusals(site, ("posts", "update", 1, {"body": "tea"})), set(), "a losing value beyond the budget")
-    kept = site.sql("SELECT reason, value FROM ndb_sync_conflicts WHERE table_name = 'posts'")
-    site.same(kept, [["not kept", None]], "its conflict")
+    kept = site.sql("SELECT reason FROM ndb_sync_conflicts WHERE table_name = 'posts' AND value IS NOT NULL")
+    site.same(kept, [["overwritten"]], "its conflict")
     site.same(refusals(site, ("posts", "delete", 2, {})), {"53N01"}, "a cascade beyond the budget")
     site.sql("INSERT INTO posts VALUES (3, repeat('x', 200000)); ALTER TABLE posts ADD title text")
     site.same(refusals(site, ("posts", "update", 3, {"title": "tea"})), {"53N01"}, "a row beyond the budget")

@@ -8,6 +8,7 @@ use nodedb_types::role_budget::Limit;
 use nodedb_types::{CollectionId, Result};
 
 use super::StatementContext;
+use crate::catalog::system::SYNC;
 use crate::node::space::system_rows::{self, ROW_BYTES};
 
 /// Counts `units` against a rate, unless the statement is rolled back. Fails with 53N01 if fewer are available.
@@ -53,6 +54,13 @@ pub fn pay_for_rows(
         tried.update(|sum| sum + bytes as u64);
     }
     pay(context, Limit::SystemBytesPerDay, bytes as u64)
+}
+
+/// Counts a value of another writer that a sync conflict keeps. Such values have a daily amount of their own, as large as
+/// `written_bytes_per_day`. Fails with 53N01 if it is used up, and with 53100 as [`pay_for_new_row`] does.
+pub async fn pay_for_lost_value(context: &StatementContext, bytes: usize) -> Result<()> {
+    pay(context, Limit::WrittenBytesPerDay, bytes as u64)?;
+    system_rows::admit(&context.worker, context.deadline.claimant(), SYNC, bytes).await
 }
 
 /// Like [`pay_for_rows`], for a row of `table` that the client could add without end. It must also fit the quota of the

@@ -22,7 +22,7 @@ use nodedb_transaction::execute::compute::offload;
 use nodedb_transaction::execute::nested::RunAs;
 use nodedb_transaction::persist::sync::{self, Data, Entry, now_us};
 use nodedb_transaction::transaction::locks::table;
-use nodedb_transaction::transaction::payments::pay_for_new_row;
+use nodedb_transaction::transaction::payments::{pay_for_lost_value, pay_for_new_row};
 use nodedb_transaction::write;
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::role_budget::Limit;
@@ -33,7 +33,11 @@ use super::{
     column, failure_of, has_key, may_read, may_write, next_command, position_of, synced_table,
 };
 
-/// The reason of a conflict whose value did not fit into the budget of the winner, or is hidden from it.
+/// The most JSON of another writer's value that is kept beyond `system_bytes_per_day`, in bytes. A larger one could
+/// exceed the memory of the push, and so block its replica.
+const LOST_BYTES_MAX: u64 = 16 << 20;
+
+/// The reason of a conflict whose value is too large for the budget of the winner, or is hidden from it.
 pub(super) const OMITTED: &str = "not kept";
 pub(super) const OVERWRITTEN: &str = "overwritten";
 pub(super) const DELETED: &str = "deleted";
@@ -520,10 +524,17 @@ async fn conflict(
     // The values of other writers must leave room in the budget, or these could block the replica.
     if conflict.replica != replica
         && !leaves_half(session, Limit::SystemBytesPerDay, bytes as u64)
-        && conflict.value.take().is_some()
+        && let Some(value) = conflict.value.take()
     {
-        conflict.reason = OMITTED.to_owned();
-        bytes = to_json(&conflict).len();
+        let daily = limit(session, Limit::WrittenBytesPerDay).unwrap_or(u64::MAX);
+        if bytes as u64 <= daily / 2 && value.len() as u64 <= LOST_BYTES_MAX {
+            let rest = to_json(&conflict).len();
+            pay_for_lost_value(&context, bytes.saturating_sub(rest)).await?;
+            (bytes, conflict.value) = (rest, Some(value));
+        } else {
+            conflict.reason = OMITTED.to_owned();
+            bytes = to_json(&conflict).len();
+        }
     }
     pay_for_new_row(&context, SYNC, bytes).await?;
     conflict_row(session, table, &conflict)

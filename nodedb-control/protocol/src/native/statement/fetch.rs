@@ -10,6 +10,7 @@
 use std::sync::{Arc, LazyLock};
 
 use nodedb_sql::sql;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::schema::Reference;
 use nodedb_types::wire::{Fetch, Level, Relation};
 use nodedb_types::{Collection, Failure, Result, SqlState};
@@ -29,12 +30,44 @@ static ROWS: Template = LazyLock::new(|| {
 /// Finds a table by the name that a client has sent.
 type Tables<'a> = &'a dyn Fn(&str) -> Result<Arc<Collection>>;
 
-pub(in crate::native) fn fetch(request: Fetch, tables: Tables<'_>) -> Result<Native> {
+/// Fails with 53N01 if the fetch could return more than `rows_returned`. The statement itself counts only the rows of the root.
+pub(in crate::native) fn fetch(
+    request: Fetch,
+    rows_returned: Option<u64>,
+    tables: Tables<'_>,
+) -> Result<Native> {
     request.check_budget()?;
+    let (roots, below) = (
+        request.root.query.limit.unwrap_or(0),
+        rows_below(&request.root),
+    );
+    let rows = roots.saturating_mul(below.saturating_add(1));
+    if let Some(most) = rows_returned.filter(|most| below > 0 && rows > *most) {
+        return Err(Limit::RowsReturned
+            .exceeded(most)
+            .with_detail(format!("The fetch could return {rows} rows."))
+            .with_hint("Lower the limits of its levels."));
+    }
     let mut build = Builder::default();
     let root = tables(&request.root.query.collection)?;
     let query = build.level(request.root, &root, 0, tables)?;
     build.finish(Statement::Query(query))
+}
+
+/// Returns the most rows that are nested in one row of a level. A referenced row does not count, as it would not in a join.
+fn rows_below(level: &Level) -> u64 {
+    let rows = |relation: &Relation| {
+        let below = rows_below(&relation.level);
+        match relation.level.query.limit.filter(|_| relation.is_many) {
+            Some(limit) => limit.saturating_mul(below.saturating_add(1)),
+            None => below,
+        }
+    };
+    level
+        .relations
+        .iter()
+        .map(rows)
+        .fold(0, u64::saturating_add)
 }
 
 /// What the table of a level is called in the statement.
