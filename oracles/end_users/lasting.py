@@ -54,7 +54,7 @@ def run(site, options):
     plain = subprocess.check_output([options.ndb, "dump", "--postgres", "--url", site.server.url("loaded")], text=True)
     site.same(plain.split("CREATE TABLE")[0].count("CREATE FUNCTION auth."), 3, "definitions for PostgreSQL")
 
-    rest = f"AUDIENCE 'a' SECRET '{'s' * 32}' ROLES"
+    rest = f"SHARED SUBJECTS AUDIENCE 'a' SECRET '{'s' * 32}' ROLES"
     site.sql(f"""CREATE ROLE promoted; ALTER ROLE promoted BUDGET (sessions = 1);
         CREATE AUTH PROVIDER one ISSUER '1' {rest} (promoted, $role);
         CREATE AUTH PROVIDER two ISSUER '2' {rest} ($role, promoted); ALTER ROLE promoted SUPERUSER""")

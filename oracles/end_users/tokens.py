@@ -48,7 +48,7 @@ def signatures(site):
     provider.keys, provider.fetches = [public(first, "RS256", "r"), public(second, "ES256", "e")], 0
     provider.keys.append(public(first, "PS384", "p") | {"alg": "PS384"})
     threading.Thread(target=provider.serve_forever, daemon=True).start()
-    rest = f"AUDIENCE '{AUDIENCE}' ROLES ($role, editor)"
+    rest = f"AUDIENCE '{AUDIENCE}' ROLES ($role, editor) SHARED SUBJECTS"
     site.sql(f"""CREATE ROLE editor;
         CREATE AUTH PROVIDER remote ISSUER 'remote' JWKS 'http://127.0.0.1:{provider.server_port}/keys' {rest};
         CREATE AUTH PROVIDER inline ISSUER 'inline' JWKS '{json.dumps({"keys": provider.keys})}' {rest} ROLE CLAIM 'as'""")

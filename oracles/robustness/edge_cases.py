@@ -302,7 +302,7 @@ COUNTS = {
     "SELECT_LIST_MAX": lambda n: [f"SELECT {listed('#', n)}", f"CREATE VIEW w AS SELECT {listed('# AS c#', n)}"],
     "COLUMNS_MAX": lambda n: [f"CREATE TYPE r AS ({listed('c# int', n)})", f"CREATE MATERIALIZED VIEW w AS SELECT {listed('# AS c#', n)}"],
     "ACCESS_TOKENS_MAX": lambda n: ["CREATE ROLE @ LOGIN", repeated("CREATE TOKEN k# FOR @ VALID FOR '1 day'", n)],
-    "KEY_SET_BYTES_MAX": lambda n: ["CREATE ROLE @", f"""CREATE AUTH PROVIDER @ ISSUER '@' AUDIENCE 'a' JWKS '{{"keys":[],"x":"{'x' * (n - 18)}"}}' ROLES (@)"""],
+    "KEY_SET_BYTES_MAX": lambda n: ["CREATE ROLE @", f"""CREATE AUTH PROVIDER @ ISSUER 'i' AUDIENCE 'a' JWKS '{{"keys":[],"x":"{'x' * (n - 18)}"}}' ROLES (@)"""],
     "STATEMENT_TEXT_BYTES_MAX": lambda n: [f"SELECT length('{'x' * (n - 17)}')"],
     "STATEMENT_STATISTICS_TEXT_BYTES_MAX": lambda n: [f"SELECT 1 AS a /*{'x' * (n - 17)}é*/", "SELECT max(query) FROM pg_stat_statements"],
     "GROUPING_SETS_MAX": lambda n: [T, ROW, f"SELECT count(*) FROM t GROUP BY GROUPING SETS ({listed('(id)', n)})"],

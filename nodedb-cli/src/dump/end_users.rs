@@ -86,7 +86,14 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
         return Ok(out);
     }
     write_budgets(client, BUDGETS, &mut out).await?;
-    for row in providers {
+    let enabled = providers.iter().filter(|row| row.text(8) == "t");
+    let issuers = std::collections::BTreeSet::from_iter(enabled.map(|row| row.text(1)));
+    let shared = if issuers.len() > 1 {
+        " SHARED SUBJECTS"
+    } else {
+        ""
+    };
+    for row in &providers {
         let name = quoted(row.text(0));
         // A role that has become a superuser cannot be listed. Without the first role, its tokens would get the second.
         match row.field(7) {
@@ -116,7 +123,9 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
             (secret.clause(dump), format!("SECRET {HIDDEN}"))
         };
         let clauses = |keys: &str| {
-            format!("ISSUER {issuer} AUDIENCE {audience} {keys} ROLES ({roles}) ROLE CLAIM {claim}")
+            format!(
+                "ISSUER {issuer} AUDIENCE {audience} {keys} ROLES ({roles}) ROLE CLAIM {claim}{shared}"
+            )
         };
         let state = if dump.is_for_plan() && row.text(8) == "t" {
             ""

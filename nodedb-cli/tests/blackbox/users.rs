@@ -1,5 +1,6 @@
 //! Users and passwords, over every protocol.
 
+mod end_users;
 pub mod other_user;
 pub mod revoked;
 mod trusted_calls;

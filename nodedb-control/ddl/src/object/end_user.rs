@@ -120,6 +120,7 @@ async fn configured(
     clauses: ProviderClauses,
     stop: &mut Stop,
 ) -> Result<Object> {
+    let admitted = own.is_enabled.then(|| own.issuer.clone());
     own.issuer = clauses.issuer.unwrap_or(own.issuer);
     own.audience = clauses.audience.unwrap_or(own.audience);
     own.keys = match (clauses.keys, own.keys) {
@@ -169,7 +170,25 @@ async fn configured(
             .outbound()?
             .check(url)?,
     }
+    if own.is_enabled && !clauses.shares_subjects && admitted.as_ref() != Some(&own.issuer) {
+        check_one_issuer(ddl, &own)?;
+    }
     Ok(Object::AuthProvider(Arc::new(own)))
+}
+
+/// Fails with 22023 if an enabled provider has another issuer than `own`. A user of one could get the rows of a user of the other.
+fn check_one_issuer(ddl: &DdlContext, own: &AuthProvider) -> Result<()> {
+    let catalog = ddl.catalog();
+    let mut others = catalog.auth_providers().filter(|other| other.id != own.id);
+    match others.find(|other| other.is_enabled && other.issuer != own.issuer) {
+        None => Ok(()),
+        Some(other) => Err(invalid(format!(
+            "auth provider \"{}\" has another issuer",
+            other.name
+        ))
+        .with_detail("Two issuers can give the same subject, and so the same auth.uid(), to different people.")
+        .with_hint("Add SHARED SUBJECTS if that cannot happen, or if all policies also compare auth.jwt() ->> 'iss'.")),
+    }
 }
 
 /// Every role can read a key set in `ndb_auth_providers`, so it must have no private or symmetric key.

@@ -43,6 +43,8 @@ pub struct ProviderClauses {
     pub roles: Vec<Ident>,
     pub role_claim: Option<String>,
     pub is_enabled: Option<bool>,
+    /// `SHARED SUBJECTS`: the statement may enable a second issuer. It is not stored.
+    pub shares_subjects: bool,
 }
 
 /// The keys with which the tokens of an auth provider are verified.
@@ -98,10 +100,12 @@ fn clauses(parser: &mut Parser) -> ParseResult<Box<ProviderClauses>> {
             !std::mem::replace(&mut all.roles, parser.names()?).is_empty()
         } else if parser.eat("role claim") {
             all.role_claim.replace(parser.string()?).is_some()
+        } else if parser.eat("shared subjects") {
+            std::mem::replace(&mut all.shares_subjects, true)
         } else {
             // What stands there may be a secret.
             return invalid(
-                "syntax error: expected ISSUER, AUDIENCE, JWKS, SECRET, ROLES, ROLE CLAIM, ENABLE or DISABLE",
+                "syntax error: expected ISSUER, AUDIENCE, JWKS, SECRET, ROLES, ROLE CLAIM, SHARED SUBJECTS, ENABLE or DISABLE",
             );
         };
         if is_repeated {
@@ -193,5 +197,6 @@ impl Print for ProviderClauses {
                 .as_ref()
                 .map(|text| (" ROLE CLAIM ", Literal(text))),
         );
+        out.put(when(self.shares_subjects, " SHARED SUBJECTS"));
     }
 }
