@@ -505,13 +505,32 @@ async fn a_revoked_privilege_ends_the_logins_of_a_fork() {
         GRANT SELECT ON t TO reader, team, kept; GRANT SELECT ON gone TO kept; \
         GRANT staff TO member; GRANT team TO heir; ALTER ROLE admin SUPERUSER";
     rows(&client, prepare).await;
+    for name in ["guarded", "masked", "closed", "narrowed", "limited"] {
+        let own = format!(
+            "CREATE USER {name} PASSWORD 'pw'; CREATE TABLE {name} (id int); GRANT SELECT ON {name} TO {name}"
+        );
+        rows(&client, &own).await;
+    }
+    let rules = "GRANT RESTRICTED ACCESS ON closed; GRANT SELECT, UNMASK ON masked TO kept; \
+        ALTER TABLE narrowed ENABLE ROW LEVEL SECURITY; ALTER TABLE limited ENABLE ROW LEVEL SECURITY; \
+        CREATE POLICY p ON narrowed TO narrowed USING (true); GRANT SELECT ON narrowed TO kept";
+    rows(&client, rules).await;
     let url = value(&client, "CREATE FORK f").await;
     rows(&client, "DROP TABLE gone; GRANT INSERT ON t TO kept").await;
+    rows(&client, "CREATE POLICY more ON narrowed USING (id = 1)").await;
     for (user, revocation) in [
         ("reader", "REVOKE SELECT ON t FROM reader"),
         ("member", "REVOKE staff FROM member"),
         ("heir", "REVOKE SELECT ON t FROM team"),
         ("admin", "ALTER ROLE admin NOSUPERUSER"),
+        ("guarded", "ALTER TABLE guarded ENABLE ROW LEVEL SECURITY"),
+        ("masked", "ALTER TABLE masked ALTER id SET MASK (0)"),
+        ("closed", "REVOKE RESTRICTED ACCESS ON closed"),
+        ("narrowed", "ALTER POLICY p ON narrowed USING (id > 0)"),
+        (
+            "limited",
+            "CREATE POLICY p ON limited AS RESTRICTIVE USING (id > 0)",
+        ),
     ] {
         let session = postgres(address_in(&url), user, "pw").await.expect(user);
         rows(&client, revocation).await;

@@ -400,15 +400,28 @@ fn the_time_advances_in_the_policies_of_a_pushed_stream() {
 
 #[test]
 fn a_slow_reader_gets_no_backlog_under_a_replaced_function() {
+    let change =
+        "CREATE OR REPLACE FUNCTION is_open() RETURNS bool LANGUAGE sql STABLE AS 'SELECT false'";
+    backlog_is_refused("is_open()", change);
+}
+
+#[test]
+fn a_slow_reader_gets_no_backlog_under_a_revoked_privilege() {
+    let condition = "has_table_privilege('t', 'INSERT')";
+    backlog_is_refused(condition, "REVOKE INSERT ON t FROM eve");
+}
+
+/// `change` makes the `condition` of a policy false while a reader is behind.
+fn backlog_is_refused(condition: &str, change: &str) {
     let folder = Folder::new();
     let node = open(&folder, 1);
     block_on(async {
         let client = connect(&node).await;
-        let function = "OR REPLACE FUNCTION is_open() RETURNS bool LANGUAGE sql STABLE AS";
+        let function = "FUNCTION is_open() RETURNS bool LANGUAGE sql STABLE AS";
         let prepare = format!(
             "CREATE TABLE t (id int PRIMARY KEY, s text); CREATE {function} 'SELECT true'; \
-            CREATE USER eve; GRANT SELECT ON t TO eve; ALTER TABLE t ENABLE ROW LEVEL SECURITY; \
-            CREATE POLICY p ON t USING (id = 0 OR is_open())"
+            CREATE USER eve; GRANT SELECT, INSERT ON t TO eve; ALTER TABLE t ENABLE ROW LEVEL SECURITY; \
+            CREATE POLICY p ON t USING (id = 0 OR {condition})"
         );
         run(&client, &prepare).await;
         run(&client, "CREATE CHANGE STREAM s ON t").await;
@@ -422,7 +435,7 @@ fn a_slow_reader_gets_no_backlog_under_a_replaced_function() {
         let header = format!("Authorization: Bearer {}\r\n", token[0][0]);
         let mut events = Events::open(&node, "s", &header);
         events.next();
-        run(&client, &format!("CREATE {function} 'SELECT false'")).await;
+        run(&client, change).await;
         let is_refused = (1..300).any(|_| events.next().1.contains("\"42501\""));
         assert!(is_refused, "all events were sent");
     });

@@ -8,7 +8,7 @@
 
 mod credential;
 pub mod inherited;
-mod privileges;
+pub mod privileges;
 
 use std::sync::Arc;
 
