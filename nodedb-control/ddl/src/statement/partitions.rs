@@ -43,7 +43,8 @@ pub(super) async fn begin(
     };
     let node = &ddl.worker().node;
     let session = node.sessions.activity(ddl.context.session);
-    let hold = || (session.as_ref()).is_some_and(|own| own.hold_if_loading(table.first_id()));
+    let loads = &node.sessions.consumers.loads;
+    let hold = || (session.as_ref()).is_some_and(|own| loads.hold(own, table.first_id()));
     if !is_aging(&table) {
         // `pg_dump` writes the retention first, and the foreign keys that protect old rows last.
         if matches!(timeseries::retention(&table), Ok(Some(_))) {

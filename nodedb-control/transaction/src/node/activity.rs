@@ -285,13 +285,13 @@ impl Activity {
     }
 
     /// If the session loads a dump, keeps background jobs from the partitions and old rows of a table, and returns true.
-    pub fn hold_if_loading(&self, table: CollectionId) -> bool {
+    pub(super) fn hold_if_loading(&self, table: CollectionId) -> bool {
         let loaded = &mut self.lock().loaded;
         loaded.as_mut().map(|all| all.push(table)).is_some()
     }
 
     /// Whether the session still holds a table with [`Activity::hold_if_loading`].
-    pub fn is_loading(&self, table: CollectionId) -> bool {
+    pub(super) fn is_loading(&self, table: CollectionId) -> bool {
         let present = self.lock();
         present.loaded.iter().flatten().any(|own| *own == table)
             && (present.is_active || now_us(&self.clock) - present.changed_us < LOADING_IDLE_US_MAX)

@@ -322,6 +322,8 @@ impl LogSamples {
 pub struct Consumers {
     all: Mutex<BTreeMap<CollectionId, Arc<Status>>>,
     pub held: HeldJobs,
+    /// The tables whose jobs wait for the load of a dump.
+    pub loads: super::loads::Loads,
     /// The counters that tell the cores how much WAL to keep for events that consumers have not yet processed. The server
     /// sets this field at startup.
     pub log: OnceLock<LogHold>,

@@ -20,6 +20,7 @@ pub mod lineage;
 pub mod listed;
 pub mod live;
 pub mod load;
+pub mod loads;
 pub mod locks;
 pub mod model;
 pub mod monitor;

@@ -111,10 +111,11 @@ async fn advance_all(
     mut passes: OwnedMutexGuard<Passes>,
     tables: Vec<Arc<Collection>>,
 ) {
-    let sessions = context.worker.node.sessions.activities();
+    let (node, now_ns) = (&context.worker.node, context.worker.runtime.now_ns());
+    let loads = node.sessions.consumers.loads.holds(&node.sessions, now_ns);
     for table in tables.iter().take_while(|_| !context.must_stop()) {
         // The foreign keys of a dump come after its rows.
-        if sessions.iter().any(|own| own.is_loading(table.first_id())) {
+        if loads.contains(table.first_id()) {
             continue;
         }
         let pass = passes.entry(table.id);

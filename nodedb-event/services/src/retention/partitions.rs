@@ -98,12 +98,13 @@ async fn advance_all(
 ) {
     known.retain(|id, _| tables.contains(id));
     tables.sort_by_key(|id| known.get(id).map(|own| own.moved_ns));
-    let (worker, sessions) = (&context.worker, context.worker.node.sessions.activities());
+    let (worker, sessions) = (&context.worker, &context.worker.node.sessions);
+    let loads = (sessions.consumers.loads).holds(sessions, worker.runtime.now_ns());
     for id in &tables {
         let Some(table) = worker.catalog.load().collection_by_id(*id).cloned() else {
             continue;
         };
-        if sessions.iter().any(|own| own.is_loading(table.first_id())) {
+        if loads.contains(table.first_id()) {
             continue;
         }
         let progress = known.entry(*id).or_default();
