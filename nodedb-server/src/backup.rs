@@ -4,6 +4,7 @@
 
 mod archive;
 mod cold;
+mod copies;
 mod cores;
 mod encryption;
 mod fork;
@@ -32,6 +33,7 @@ use nodedb_types::{CommitTs, Failure, Result, SqlState};
 use crate::data_dir::key::{self, DirectoryKey, Secret};
 use crate::data_dir::{self, Manifest, with_io};
 
+pub(crate) use copies::Copies;
 pub(crate) use cores::NodeCores;
 pub use encryption::Keys;
 pub(crate) use fork::ForkTarget;

@@ -5,11 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nodedb_bridge::clock::Snapshots;
+use nodedb_transaction::catalog::file_set::Entry;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::ledger::Setup;
 use nodedb_transaction::node::space::Copied;
 use nodedb_types::Result;
 
+use crate::backup::Copies;
 use crate::config::Config;
 use crate::data_dir::{DataDir, birth, io, replace_file};
 
@@ -52,6 +54,12 @@ pub(crate) fn detect_copy(node: &Node, dir: &Path) -> Result<()> {
         Err(error) => return Err(io("cannot read", &path, &error)),
     }
     Ok(())
+}
+
+/// Lets the ledger of a node ask which moments its backups and copies may have.
+pub(crate) fn connect_copies(node: &Node, copies: Arc<Copies>) {
+    let test = move |entry: &Entry| copies.may_have(entry.begun, entry.released);
+    node.ledger.may_be_copied.get_or_init(|| Box::new(test));
 }
 
 /// Returns the setup for the ledger of a new node.

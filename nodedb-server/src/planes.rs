@@ -278,6 +278,8 @@ impl Planes {
         let (from, newest) = source.watermarks.branch_point(source.shards);
         let previous = newest.max(self.backups.until());
         node.clock.begin(previous);
+        self.backups.copies.begin();
+        crate::lake::connect_copies(node, self.backups.copies.clone());
         let kept = match backup::undone::read(&self.data_dir.path) {
             Some(backup::undone::END_OF_LOG) => Some(previous),
             kept => kept,
@@ -392,6 +394,7 @@ impl Planes {
         // A node of a cluster may be about to follow again, which must not wait for the store (O1).
         self.backups
             .stop_archive(self.replica.is_none() && ends.iter().all(Result::is_ok));
+        self.backups.copies.end();
         ends.into_iter().collect()
     }
 }

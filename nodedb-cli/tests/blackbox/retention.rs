@@ -1,9 +1,13 @@
 //! What deletes old rows and the files of former cold tables, and whom it asks first.
 
+use std::fs::{File, FileTimes};
+use std::path::Path;
+use std::time::{Instant, SystemTime};
+
 use crate::cluster::until;
 use crate::damage::ndb;
 use crate::load::rows;
-use crate::server::{Folder, Server, serving};
+use crate::server::{Folder, HANG_MAX, Server, serving};
 
 #[tokio::test]
 async fn a_slow_deletion_delays_only_the_tables_of_its_owner() {
@@ -78,6 +82,10 @@ async fn retention_waits_for_the_foreign_keys_of_a_load() {
     )
     .await;
     rows(&other, &format!("CREATE TABLE other {series}")).await;
+    // `pg_restore --jobs` goes on in other sessions.
+    drop(loader);
+    let loader = server.connect().await;
+    rows(&loader, "SET check_function_bodies = false").await;
     // The job visits all tables of an owner in turn.
     for _ in 0..2 {
         rows(&other, "INSERT INTO other VALUES (1, '2001-01-01')").await;
@@ -114,8 +122,8 @@ async fn maintaining_partitions_beside_another_session_succeeds() {
 async fn vacuum_full_erases_the_former_cold_rows_that_no_backup_needs() {
     let folder = Folder::new("cold-erasure");
     let [data, lake, backup] = ["data", "lake", "backup"].map(|name| folder.path().join(name));
-    let start = || Server::launch(&mut serving(&data, &[])).expect("it starts");
-    let server = start();
+    let start = |data: &Path| Server::launch(&mut serving(data, &[])).expect("it starts");
+    let server = start(&data);
     let client = server.connect().await;
     let cold = |name: &str| {
         format!("CREATE TABLE {name} AS SELECT 1 AS n; ALTER TABLE {name} SET TABLESPACE lake")
@@ -136,25 +144,60 @@ async fn vacuum_full_erases_the_former_cold_rows_that_no_backup_needs() {
     let undated = "SELECT string_agg(table_name, ' ' ORDER BY table_name) FROM ndb_file_sets \
         WHERE state = 'released' AND deleted_after IS NULL";
     until(&server, undated, "saved").await;
-    // The next start could be that of a clone of the disk.
+    rows(&client, &cold("copied")).await;
+    // A restart in place changes nothing.
     server.kill();
-    let server = start();
+    let server = start(&data);
+    rows(&server.connect().await, "DROP TABLE older").await;
+    let dated = "SELECT string_agg(table_name, ' ') FROM ndb_file_sets WHERE deleted_after > now()";
+    until(&server, dated, "older").await;
+    vacuum_until(&server, "VACUUM FULL", 2).await;
+    until(&server, undated, "saved").await;
+
+    // A copy of the stopped directory reads its files. Not every file system notes that, so the test does.
+    assert!(server.terminate().success());
+    let read = FileTimes::new().set_accessed(SystemTime::now());
+    let file = File::open(data.join("copies")).expect("it exists");
+    file.set_times(read).expect("the time is set");
+    let server = start(&data);
+    for sql in ["DROP TABLE copied", &cold("cloned")] {
+        rows(&server.connect().await, sql).await;
+    }
+    until(&server, undated, "copied saved").await;
+    // A clone of the disk has the same files at another path.
+    server.kill();
+    let mounted = folder.path().join("mounted");
+    std::fs::rename(&data, &mounted).expect("it is renamed");
+    let server = start(&mounted);
     let client = server.connect().await;
-    for sql in [&cold("unsaved"), "DROP TABLE older, unsaved"] {
+    for sql in [
+        "DROP TABLE cloned",
+        "DROP TABLESPACE lake",
+        "VACUUM (FULL, KEEP_COLD '1 day')",
+    ] {
         rows(&client, sql).await;
     }
-    let dated = "SELECT string_agg(table_name, ' ') FROM ndb_file_sets WHERE deleted_after > now()";
-    until(&server, dated, "unsaved").await;
-    // The snapshot of a job can delay a deletion.
-    for _ in 0..10 {
-        if rows(&client, "TABLE ndb_file_sets").await.len() == 3 {
-            rows(&client, "VACUUM FULL").await;
-        }
-    }
-    until(&server, "SELECT count(*) FROM ndb_file_sets", "2").await;
-    until(&server, undated, "older saved").await;
+    until(&server, undated, "cloned copied saved").await;
     let (is_good, said) = ndb(&["check"], &backup);
     assert!(is_good, "{said}");
+
+    until(&server, "VACUUM (KEEP_COLD 'soon')", "22023").await;
+    vacuum_until(&server, "VACUUM (FULL, KEEP_COLD '0')", 0).await;
+    let (is_good, said) = ndb(&["check"], &backup);
+    assert!(!is_good, "{said}");
+}
+
+/// Repeats a `VACUUM` until so many folders are left. The snapshot of a job can delay a deletion.
+async fn vacuum_until(server: &Server, vacuum: &str, folders: usize) {
+    let (client, began) = (server.connect().await, Instant::now());
+    loop {
+        rows(&client, vacuum).await;
+        let left = rows(&client, "TABLE ndb_file_sets").await;
+        if left.len() == folders {
+            return;
+        }
+        assert!(began.elapsed() < HANG_MAX, "{left:?}");
+    }
 }
 
 #[tokio::test]

@@ -286,11 +286,13 @@ impl Session {
                 is_vacuum,
                 is_full,
                 is_analyze,
+                keep_cold,
                 tables,
             } => {
                 if *is_vacuum {
                     self.check_alone("VACUUM")?;
                 }
+                let options = vacuum::options(self, *is_full, keep_cold.as_deref(), tables)?;
                 let catalog = self.catalog();
                 let tag = if *is_vacuum { "VACUUM" } else { "ANALYZE" };
                 let (named, mut tables) = (tables, Vec::new());
@@ -304,7 +306,7 @@ impl Session {
                 }
                 let mut notices = Vec::new();
                 if *is_vacuum {
-                    notices = Box::pin(vacuum::vacuum(self, &tables, *is_full, deadline)).await?;
+                    notices = Box::pin(vacuum::vacuum(self, &tables, options, deadline)).await?;
                     self.count_maintenance(&tables, false);
                 }
                 if *is_analyze {

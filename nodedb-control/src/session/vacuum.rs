@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use nodedb_bridge::replica::ERASURE_VERSION;
 use nodedb_bridge::space::Retainer;
-use nodedb_ddl::lake::sweep;
+use nodedb_ddl::lake::ledger::parse_keep;
+use nodedb_ddl::lake::sweep::{self, Vacuum};
 use nodedb_transaction::catalog::audit::REMOVAL;
 use nodedb_transaction::catalog::consumer::shown;
 use nodedb_transaction::catalog::file_set::{Entry, Purpose};
@@ -20,15 +21,40 @@ use nodedb_transaction::persist::sync::erased;
 use nodedb_transaction::persist::{audit, file_sets};
 use nodedb_transaction::write::audit::By;
 use nodedb_types::{Collection, Failure, Result, SqlState};
+use sqlparser::ast::ObjectName;
 
 use super::Session;
 use super::execution::{Execution, Tag};
+
+/// Checks the options of a `VACUUM` of the `named` tables.
+pub(super) fn options(
+    session: &Session,
+    is_full: bool,
+    keep_cold: Option<&str>,
+    named: &[ObjectName],
+) -> Result<Vacuum> {
+    if keep_cold.is_some() {
+        if !session.who().is_superuser {
+            let message = "must be superuser to use the option KEEP_COLD";
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+        if !named.is_empty() {
+            return Err(Failure::unsupported("KEEP_COLD with a list of tables"));
+        }
+        session.check_leading("KEEP_COLD")?;
+    }
+    let keep_seconds = keep_cold.map(|text| parse_keep("keep_cold", text));
+    Ok(Vacuum {
+        is_full,
+        keep_seconds: keep_seconds.transpose()?,
+    })
+}
 
 /// Runs `VACUUM` on the `named` tables, or on the database if there are none. Returns the notices for the client.
 pub(super) async fn vacuum(
     session: &Session,
     named: &[Arc<Collection>],
-    is_full: bool,
+    options: Vacuum,
     deadline: &Deadline,
 ) -> Result<Vec<Failure>> {
     let (worker, catalog, who) = (&session.worker, session.catalog(), session.who());
@@ -56,11 +82,11 @@ pub(super) async fn vacuum(
     }
     let (pace, runtime) = (&worker.node.space.vacuum_pace, &worker.runtime);
     let start = || pace.start(deadline.claimant(), runtime.now_ns());
-    if !is_full {
+    if !options.is_full {
         if start().is_ok() {
             timed(session, deadline, vacuum::plain(worker)).await?;
             if owns_all {
-                deadline.guard(sweep::for_vacuum(worker, is_full)).await?;
+                deadline.guard(sweep::for_vacuum(worker, options)).await?;
             }
         } else {
             let message = "skipping VACUUM because this role has run it too often";
@@ -94,7 +120,7 @@ pub(super) async fn vacuum(
     notices.extend(of_files(session, &retained));
     notices.extend(of_forks(session));
     if owns_all {
-        deadline.guard(sweep::for_vacuum(worker, is_full)).await?;
+        deadline.guard(sweep::for_vacuum(worker, options)).await?;
     }
     notices.extend(deadline.guard(of_file_sets(session, &scopes)).await??);
     notices.extend(deadline.guard(of_copies(session, &tables)).await??);
@@ -224,7 +250,7 @@ async fn of_file_sets(session: &Session, scopes: &[Scope]) -> Result<Vec<Failure
         (
             all.iter().any(|own| is_cold(own) && own.released.is_some()),
             "in the files of tables that were cold",
-            "They are deleted after the keep of their tablespace, or when no backup needs them. The view ndb_file_sets lists them.",
+            "They are deleted after the keep of their tablespace. Without one, run VACUUM (KEEP_COLD 'age') with the age of the oldest backup or copy that is still needed. The view ndb_file_sets lists them.",
         ),
         (
             !all.iter().all(is_cold),

@@ -30,7 +30,7 @@ use super::archive::Archive;
 use super::cores::NodeCores;
 use super::settings::BackupConfig;
 use super::storage::{Storage, replace_file, warn_of_skipped};
-use super::{Keys, TimedCommit, losses};
+use super::{Copies, Keys, TimedCommit, losses};
 use crate::data_dir::{fork, random_word, with_io};
 
 pub(super) const HISTORY: &str = "backups";
@@ -48,6 +48,7 @@ pub(crate) struct NodeBackups {
     pub(super) keys: Keys,
     pub(super) cores: Arc<NodeCores>,
     pub(super) reserve: Arc<Reserve>,
+    pub copies: Arc<Copies>,
     archive_counts: Mutex<ArchiveCounts>,
     /// The archive has every commit from before this time. Before its first success, it is the time of the start.
     pub(super) archived_ms: AtomicU64,
@@ -112,7 +113,10 @@ impl NodeBackups {
         };
         let mut config = config.clone();
         config.archive = config.archive.map(|root| super::of_group(&root, group));
+        let (clock, has_archive) = (cores.clock.clone(), config.archive.is_some());
+        let copies = Copies::new(&source.data_dir, clock, source.is_replica, has_archive);
         Ok(NodeBackups {
+            copies: Arc::new(copies),
             keys,
             config,
             group,
@@ -457,6 +461,7 @@ impl Backups for NodeBackups {
         };
         let mut writer = self.open(&storage, storage.for_writing(&self.source.data_dir)?)?;
         self.adopt(&mut writer)?;
+        let mut pending = self.copies.begin_backup();
         let fresh = Some(Fresh::after(&writer.contents));
         let is_continued = self.continue_run(&mut writer, None, false)?.is_some();
         if !is_continued || writer.is_base_due() || self.find_damage(&mut writer, fresh)?.is_some()
@@ -468,6 +473,8 @@ impl Backups for NodeBackups {
             }
             self.find_damage(&mut writer, fresh)?.map_or(Ok(()), Err)?;
         }
+        pending.range = writer.contents.range();
+        drop(pending);
         self.save_history();
         self.publish(&storage.location, &writer.contents);
         // The backup is complete. The next one removes what this one cannot.

@@ -357,6 +357,41 @@ async fn a_stream_refuses_the_positions_of_undone_commits() {
 }
 
 #[tokio::test]
+async fn a_stream_refuses_the_positions_that_an_older_copy_lacks() {
+    let folder = Folder::new("older-positions");
+    let [data, older] = ["data", "older"].map(|name| folder.path().join(name));
+    let server = start(&data);
+    let client = server.connect().await;
+    let (insert, last) = (
+        "INSERT INTO t VALUES (1)",
+        "SELECT max(commit_ts) FROM STREAM s",
+    );
+    let create = "CREATE TABLE t (n int)";
+    run(&client, &[create, "CREATE CHANGE STREAM s ON t", insert]).await;
+    let kept = value(&server, last).await;
+    copy(&server, &data, &older);
+    // The restart puts the next commit clearly after the end of the copy.
+    server.kill();
+    let server = start(&data);
+    run(&server.connect().await, &[insert]).await;
+    let lost = value(&server, last).await;
+    server.kill();
+    fs::remove_dir_all(&data).expect("it is removed");
+    fs::rename(&older, &data).expect("it is renamed");
+    let count = |since: &str| format!("SELECT count(*) FROM STREAM s SINCE {since}");
+    for _ in 0..2 {
+        let server = start(&data);
+        let said = refusal(&server, &count(&lost)).await;
+        assert!(
+            said.starts_with("55000") && said.contains("undone"),
+            "{said}"
+        );
+        assert_eq!(value(&server, &count(&kept)).await, "1");
+        server.kill();
+    }
+}
+
+#[tokio::test]
 async fn a_view_that_a_gap_has_stopped_can_be_awaited_right_after_its_refresh() {
     let folder = Folder::new("repaired-view");
     let data = folder.path().join("data");

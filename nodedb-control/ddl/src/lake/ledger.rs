@@ -7,11 +7,13 @@
 
 use nodedb_transaction::catalog::consumer::shown;
 use nodedb_transaction::catalog::file_set::{Entry, keep_name};
+use nodedb_transaction::catalog::model::invalid;
 use nodedb_transaction::catalog::system::{COUNTERS, FILE_SETS};
 use nodedb_transaction::node::ledger::LAKE_VERSION;
 use nodedb_transaction::persist::store;
 use nodedb_transaction::random::random;
-use nodedb_types::file_set::{FileSet, Tablespace};
+use nodedb_types::datetime::parse_interval;
+use nodedb_types::file_set::{FileSet, KEEP_FOREVER, Tablespace};
 use nodedb_types::{Collection, Failure, Result, SqlState, Value};
 
 use crate::change::DdlContext;
@@ -83,6 +85,20 @@ pub async fn hold(ddl: &DdlContext, location: &str) -> Result<bool> {
         && (read(ddl, location).await?).is_some_and(|entry| entry.released.is_none()))
 }
 
+/// Parses how long an option keeps cold rows, and returns it in seconds. Fails with 22023.
+pub fn parse_keep(option: &str, text: &str) -> Result<u64> {
+    if text.eq_ignore_ascii_case("forever") {
+        return Ok(KEEP_FOREVER);
+    }
+    let span_us = parse_interval(text).ok().map(|own| own.span());
+    let span_us = span_us.filter(|us| *us >= 0);
+    let seconds = span_us.and_then(|us| u64::try_from(us / 1_000_000).ok());
+    seconds.ok_or_else(|| {
+        invalid(format!("invalid value for option \"{option}\": \"{text}\""))
+            .with_hint("Specify an interval such as '30 days', or 'forever'.")
+    })
+}
+
 /// Gives the new `keep` of an altered tablespace to all its file sets. It stays when the tablespace is dropped.
 pub async fn set_keep(ddl: &DdlContext, tablespace: &Tablespace) -> Result<()> {
     let name = keep_name(ddl.database(), tablespace.id);
@@ -95,7 +111,7 @@ pub async fn set_keep(ddl: &DdlContext, tablespace: &Tablespace) -> Result<()> {
 /// Returns a warning if the archive can restore moments whose cold rows the tablespace has deleted.
 pub fn warn_of_keep(ddl: &DdlContext, tablespace: &Tablespace) -> Option<Failure> {
     let archive = (ddl.worker().node.ledger.setup.get()?.archive_keep)()?;
-    (tablespace.keep_seconds? < archive.min(nodedb_types::file_set::KEEP_FOREVER)).then(|| {
+    (tablespace.keep_seconds? < archive.min(KEEP_FOREVER)).then(|| {
         let name = &tablespace.name;
         let message = format!("keep of tablespace \"{name}\" is below --archive-keep");
         Failure::new(SqlState::Warning, message)

@@ -4,7 +4,8 @@
 //!
 //! 1. It is *released* when no transaction holds it, and no table and no Iceberg snapshot names it. That is final.
 //! 2. Cold rows wait until all older MVCC snapshots on all nodes have ended, and for the tablespace's `keep`. Without
-//!    that option they stay if a copy of the database may name them ([`default_keep_seconds`]).
+//!    that option they stay if a copy of the database may name them ([`default_keep_seconds`]), until a [`Vacuum`] lets
+//!    them go.
 //! 3. Its files are deleted, if this node's id has written them.
 //! 4. Its row is deleted. A write that never committed may still be uploading, on a thread or on a former leader. So its
 //!    row stays for [`LATE_UPLOAD_US`], and step 3 is repeated meanwhile.
@@ -21,11 +22,11 @@ use nodedb_transaction::catalog::directory::State;
 use nodedb_transaction::catalog::file_set::{Entry, KEEP_FOREVER, keep_name};
 use nodedb_transaction::catalog::system::{COUNTERS, FILE_SETS};
 use nodedb_transaction::node::ledger::{Progress, Retry};
-use nodedb_transaction::node::space::default_keep_seconds;
+use nodedb_transaction::node::space::{default_keep_seconds, needed_seconds};
 use nodedb_transaction::node::{Counters, Node, Worker};
 use nodedb_transaction::persist::{file_sets, store};
 use nodedb_types::wall_time::Downtime;
-use nodedb_types::{CommitTs, Result, Value};
+use nodedb_types::{CommitTs, DatabaseId, Result, Value};
 
 use super::iceberg;
 
@@ -40,13 +41,20 @@ const SEARCH_NS: u64 = 60_000_000_000;
 /// How long `VACUUM` waits for its sweep, because it must not depend on the store (O1).
 const VACUUM_WAIT_NS: u64 = 5_000_000_000;
 
+/// The options of a `VACUUM`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Vacuum {
+    /// Cold rows that have no copy then do not wait for the default `keep`.
+    pub is_full: bool,
+    /// `KEEP_COLD`: a superuser says that no backup or copy is needed that is older than so many seconds.
+    pub keep_seconds: Option<u64>,
+}
+
 /// What has started a sweep.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Job,
-    Vacuum,
-    /// Cold rows that have no copy then do not wait for the default `keep`.
-    VacuumFull,
+    Vacuum(DatabaseId, Vacuum),
 }
 
 /// Runs a sweep for the background job.
@@ -57,12 +65,8 @@ pub async fn run(worker: &Rc<Worker>, must_stop: &dyn Fn() -> bool) -> Result<()
 
 /// Runs a sweep for `VACUUM`, also for folders whose last deletion has failed. The sweep goes on in the background if it
 /// takes long. It does nothing on a follower, or while the jobs of a restored copy are held.
-pub fn for_vacuum(worker: &Rc<Worker>, is_full: bool) -> LocalBoxFuture<'_, ()> {
-    let cause = if is_full {
-        Cause::VacuumFull
-    } else {
-        Cause::Vacuum
-    };
+pub fn for_vacuum(worker: &Rc<Worker>, options: Vacuum) -> LocalBoxFuture<'_, ()> {
+    let cause = Cause::Vacuum(worker.database(), options);
     Box::pin(async move {
         let node = &worker.node;
         if node.is_following() || node.sessions.consumers.held.database().is_some() {
@@ -271,6 +275,25 @@ fn is_due_soon(node: &Node, entry: &Entry, progress: &Progress) -> bool {
         && retry.is_none_or(|retry| retry.due_ns < progress.due_ns)
 }
 
+/// Returns the age at which the option `KEEP_COLD` lets a folder go, in microseconds. The option applies to the folders of
+/// its own database and of dropped ones, unless they have a date or their tablespace still has a `keep`.
+fn keep_cold_us(node: &Node, entry: &Entry, cause: Cause) -> Option<i64> {
+    let Cause::Vacuum(database, options) = cause else {
+        return None;
+    };
+    let seconds = options.keep_seconds?.max(needed_seconds(node, entry));
+    let is_covered = node.catalogs.get(entry.database).is_none_or(|own| {
+        let catalog = own.load();
+        let tablespace = catalog
+            .tablespace()
+            .filter(|own| own.id == entry.tablespace);
+        entry.database == database && tablespace.is_none_or(|own| own.keep_seconds.is_none())
+    });
+    let is_undated = entry.keep_seconds.is_none_or(|own| own == KEEP_FOREVER);
+    let age_us = i64::try_from(seconds.checked_mul(1_000_000)?).ok();
+    age_us.filter(|_| is_covered && is_undated)
+}
+
 /// Returns those of the released `entries` whose files may be deleted now.
 fn deletable<'a>(node: &Node, entries: &[&'a Entry], cause: Cause) -> Result<Vec<&'a Entry>> {
     let setup = node.ledger.setup()?;
@@ -289,11 +312,16 @@ fn deletable<'a>(node: &Node, entries: &[&'a Entry], cause: Cause) -> Result<Vec
             })
     };
     released.retain(|(entry, at)| {
+        let is_full = matches!(cause, Cause::Vacuum(_, options) if options.is_full);
         let default_seconds = match default_keep_seconds(node, entry) {
-            seconds if seconds == KEEP_FOREVER || cause != Cause::VacuumFull => seconds,
+            seconds if seconds == KEEP_FOREVER || !is_full => seconds,
             _ => 0,
         };
-        let is_old = (entry.kept_us(default_seconds)).is_some_and(|us| has_aged(node, *at, us));
+        let ages_us = [
+            entry.kept_us(default_seconds),
+            keep_cold_us(node, entry, cause),
+        ];
+        let is_old = (ages_us.into_iter().flatten()).any(|us| has_aged(node, *at, us));
         (is_old || setup.ignores_keep) && !(entry.has_cold_rows() && may_be_read(*at))
     });
     Ok(released.into_iter().map(|(entry, _)| entry).collect())

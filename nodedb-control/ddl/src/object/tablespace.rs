@@ -9,8 +9,7 @@ use nodedb_transaction::catalog::model::invalid;
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
-use nodedb_types::datetime::parse_interval;
-use nodedb_types::file_set::{DEFAULT_TABLESPACE, KEEP_FOREVER, Sharing, Tablespace};
+use nodedb_types::file_set::{DEFAULT_TABLESPACE, Sharing, Tablespace};
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::Ident;
 
@@ -150,21 +149,8 @@ fn set(
         return Err(invalid(format!("unrecognized parameter \"{option}\""))
             .with_hint("A tablespace has the parameters keep, group_read and plain_iceberg."));
     }
-    let seconds = |text: &String| {
-        if text.eq_ignore_ascii_case("forever") {
-            return Some(KEEP_FOREVER);
-        }
-        let span_us = parse_interval(text).ok()?.span();
-        u64::try_from(span_us / 1_000_000)
-            .ok()
-            .filter(|_| span_us >= 0)
-    };
-    let wrong = |text| {
-        invalid(format!("invalid value for option \"{KEEP}\": \"{text}\""))
-            .with_hint("Specify an interval such as '30 days', or 'forever'.")
-    };
     tablespace.keep_seconds = value
-        .map(|text| seconds(text).ok_or_else(|| wrong(text)))
+        .map(|text| ledger::parse_keep(KEEP, text))
         .transpose()?;
     Ok(())
 }

@@ -7,7 +7,7 @@ use super::Statement;
 use super::fork::ForkStatement;
 use super::table::options;
 use crate::grammar::{Grammar, ParseResult};
-use crate::print::{Literal, Print, Printer, items};
+use crate::print::{Literal, Print, Printer, items, when};
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Maintenance {
@@ -19,6 +19,8 @@ pub enum Maintenance {
         is_full: bool,
         /// Whether the statement is `ANALYZE` or `VACUUM ANALYZE`.
         is_analyze: bool,
+        /// The option `KEEP_COLD`: how long the files of former cold tables stay for backups and copies.
+        keep_cold: Option<String>,
         tables: Vec<ObjectName>,
     },
     /// `BACKUP TO 'directory'`.
@@ -57,13 +59,16 @@ impl From<Maintenance> for Statement {
 /// Parses `VACUUM` or `ANALYZE`. Other options and column lists are accepted and ignored.
 pub(super) fn vacuum(parser: &mut Parser) -> ParseResult<Statement> {
     let is_vacuum = parser.sees("vacuum");
-    let (mut is_analyze, mut is_full) = (!is_vacuum, false);
+    let (mut is_analyze, mut is_full, mut keep_cold) = (!is_vacuum, false, None);
     parser.skip();
     if parser.sees("(") {
         for (name, value) in options(parser)? {
             let is_on = !matches!(&*value.to_lowercase(), "false" | "off" | "0");
             is_analyze |= is_on && matches!(&*name, "analyze" | "analyse");
             is_full |= is_on && name == "full";
+            if is_vacuum && name == "keep_cold" {
+                keep_cold = Some(value);
+            }
         }
     }
     let words = ["full", "freeze", "verbose", "analyze", "analyse"];
@@ -82,6 +87,7 @@ pub(super) fn vacuum(parser: &mut Parser) -> ParseResult<Statement> {
         is_vacuum,
         is_full: is_full && is_vacuum,
         is_analyze,
+        keep_cold,
         tables,
     }
     .into())
@@ -172,9 +178,21 @@ impl Print for Maintenance {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             Maintenance::Vacuum {
+                is_full,
+                is_analyze,
+                keep_cold: Some(age),
+                tables,
+                ..
+            } => {
+                out.put(("VACUUM (", when(*is_full, "FULL, ")));
+                out.put((when(*is_analyze, "ANALYZE, "), "KEEP_COLD ", Literal(age)));
+                out.put((")", items(" ", tables, "")));
+            }
+            Maintenance::Vacuum {
                 is_vacuum,
                 is_full,
                 is_analyze,
+                keep_cold: None,
                 tables,
             } => {
                 out.put((

@@ -68,9 +68,13 @@ fn lock(uses: &Uses) -> MutexGuard<'_, BTreeMap<String, Use>> {
     uses.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+type EntryTest = Box<dyn Fn(&Entry) -> bool + Send + Sync>;
+
 #[derive(Default)]
 pub struct Ledger {
     pub setup: OnceLock<Setup>,
+    /// Whether a finished backup or a copy of the data directory may name a folder. The server sets it at startup.
+    pub may_be_copied: OnceLock<EntryTest>,
     uses: Uses,
     /// The number of holds and claims that have ended.
     pub ended_holds: Arc<AtomicU64>,

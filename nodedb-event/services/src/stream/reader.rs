@@ -167,7 +167,7 @@ impl Found {
             if let Some(undone) = node.lineage.undone_at(since) {
                 let message = format!("position {since} is among commits that were undone");
                 let detail = format!(
-                    "A restore or an accepted loss has undone the commits after position {}.",
+                    "A restore, an older copy or an accepted loss has undone the commits after position {}.",
                     undone.kept
                 );
                 return Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, message)

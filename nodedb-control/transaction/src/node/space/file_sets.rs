@@ -18,8 +18,6 @@ use crate::node::{Node, forks};
 
 /// The default of `keep`, for files that no copy of the database can name.
 const COLD_KEEP_SECONDS: u64 = 30 * 86_400;
-/// The time of a backup is rounded to milliseconds.
-const ROUNDING_US: i64 = 1000;
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENT: DataType = DataType::TimestampTz;
@@ -48,25 +46,41 @@ pub struct Copied {
 
 /// Returns how long the released cold rows of a folder stay in a tablespace without the option `keep`.
 ///
-/// A backup may have been moved or restored anywhere, so its readers cannot be asked. The files therefore stay forever if
-/// a copy of the database may name them. A clone of a disk looks like a restart, so that includes all files of earlier starts.
+/// A backup may have been moved or restored anywhere, so its readers cannot be asked. If a copy of the database may name the
+/// files, they therefore stay until `VACUUM (KEEP_COLD …)` says that it is no longer needed.
 pub fn default_keep_seconds(node: &Node, entry: &Entry) -> u64 {
-    let started = node.clock.own_times().0.first().map(|own| own.first);
-    let backups = (node.backups.get()).map_or_default(|own| own.status());
-    let stored_us = backups.stored_ms as i64 * 1000;
-    let has_archive = (node.ledger.setup.get()).is_none_or(|own| (own.archive_keep)().is_some());
-    let is_uncopied = started.is_some_and(|at| at <= entry.begun)
-        && stored_us + ROUNDING_US < node.clock.wall_times().unix_us(entry.begun)
-        && !has_archive
-        && !backups.is_writing
+    // In this order, a backup that ends meanwhile is seen by one of the first two tests.
+    let is_uncopied = !(node.backups.get()).is_some_and(|own| own.status().is_writing)
+        && (node.ledger.may_be_copied.get()).is_some_and(|test| !test(entry))
+        && archive_keep(node).is_none()
         // A node does not know the backups of the others.
         && node.cluster().is_none_or(|own| own.raft.nodes().len() == 1)
-        && forks::list(&node.monitor).is_empty();
+        && !is_in_fork(node, entry);
     if is_uncopied {
         COLD_KEEP_SECONDS
     } else {
         KEEP_FOREVER
     }
+}
+
+/// Returns how long this node's archive and forks need the released cold rows of a folder.
+pub fn needed_seconds(node: &Node, entry: &Entry) -> u64 {
+    if is_in_fork(node, entry) {
+        KEEP_FOREVER
+    } else {
+        archive_keep(node).unwrap_or(0).min(KEEP_FOREVER)
+    }
+}
+
+fn archive_keep(node: &Node) -> Option<u64> {
+    (node.ledger.setup.get()?.archive_keep)()
+}
+
+/// Whether a fork was made while a table may have named the folder, or is being made.
+fn is_in_fork(node: &Node, entry: &Entry) -> bool {
+    let is_named = |at| entry.begun <= at && entry.released.is_none_or(|end| at <= end);
+    let all = forks::list(&node.monitor);
+    (all.iter()).any(|fork| fork.copied.is_none_or(|own| is_named(own.commit)))
 }
 
 pub(in crate::node) struct FileSetTable(pub SpaceTable);

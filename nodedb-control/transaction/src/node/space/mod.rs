@@ -28,7 +28,7 @@ use crate::catalog::{Snapshot, directory};
 
 pub(super) use budgets::BudgetTable;
 pub(super) use file_sets::FileSetTable;
-pub use file_sets::{Copied, default_keep_seconds};
+pub use file_sets::{Copied, default_keep_seconds, needed_seconds};
 pub use nodedb_dispatch::disk_quota::DiskSize;
 pub use owners::divide_disk;
 pub(super) use view::SpaceTable;
