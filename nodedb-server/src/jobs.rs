@@ -98,7 +98,7 @@ fn of_groups() -> Vec<Entry> {
         (
             "database_cleanup",
             Cadence::pausing(SECOND),
-            Box::new(DatabaseCleanup),
+            Box::new(DatabaseCleanup::default()),
         ),
         (
             "split",

@@ -30,6 +30,7 @@ use nodedb_types::{DatabaseId, Failure, Result, SqlState};
 
 use super::budget::Spending;
 use super::execution::{Execution, Tag};
+use super::groups::orphans;
 use super::{
     Preparing, Session, authority, cursor, end_user, kept, schema, shown, statistics, transaction,
 };
@@ -410,6 +411,11 @@ impl Session {
         deadline: &Deadline,
     ) -> Result<Execution> {
         self.check_alone(tag)?;
+        if let Some(id) = orphans::dropped_by(&self.worker.node, &of) {
+            self.check_writable(tag)?;
+            orphans::drop_database(&self.worker, self.info.role, id).await?;
+            return Ok(Execution::done(Tag::Plain(tag)));
+        }
         let (node, mut context) = (
             &self.worker.node,
             self.statement_context([].into(), deadline),

@@ -39,7 +39,7 @@ use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
-use super::groups::forward;
+use super::groups::{forward, orphans};
 use super::routine::calling;
 use super::{Session, temporary, utility};
 
@@ -236,8 +236,9 @@ impl Session {
         let starts_later = self.is_in_transaction()
             && matches!(&statement, SchemaStatement::Trigger(TriggerStatement { action: Action::Create(new), .. }) if new.is_async);
         let of_script = member::target(&statement, &self.catalog())?;
+        let is_orphan = matches!(&statement, SchemaStatement::Database(of) if orphans::dropped_by(&self.worker.node, of).is_some());
         let mut done = match statement {
-            _ if forward::is_on_directory(&statement) && self.forwards() => {
+            _ if forward::is_on_directory(&statement) && self.forwards() && !is_orphan => {
                 let (notices, _) = Box::pin(self.forward(&prepared.parsed, &[], deadline)).await?;
                 Execution::done(Tag::Plain(tag)).with_notices(notices)
             }

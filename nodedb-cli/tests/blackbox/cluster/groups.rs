@@ -92,6 +92,48 @@ async fn check(nodes: &[Server], steps: &[(usize, &str, &str, &str)]) {
 }
 
 #[tokio::test]
+async fn a_superuser_drops_an_orphaned_database() {
+    let (cluster, mut nodes) = start(2).await;
+    let backup = cluster.folder.path().join("backup").display().to_string();
+    let setup = [
+        (0, "nodedb", "CREATE DATABASE home WITH raft_group = 1", ""),
+        (0, "nodedb", "CREATE DATABASE gone WITH raft_group = 1", ""),
+        (1, "gone", "CREATE TABLE t AS SELECT 1 AS n", ""),
+    ];
+    check(&nodes, &setup).await;
+    let id = "SELECT oid FROM pg_database WHERE datname = 'gone'";
+    let drop = format!(
+        "DROP DATABASE orphaned_{}",
+        answer(&nodes[1], "home", id).await
+    );
+    answer(&nodes[1], "home", &format!("BACKUP TO '{backup}'")).await;
+    // Group 0 forgets a drop when all groups have its newest version. The last statement waits for that.
+    let later = [
+        (1, "home", &*drop, "3D000"),
+        (0, "nodedb", "DROP DATABASE gone", ""),
+        (0, "nodedb", "CREATE USER ada", ""),
+    ];
+    check(&nodes, &later).await;
+    nodes.remove(1).kill();
+    let (data, peer) = (
+        cluster.data(3),
+        address(&nodes[0].ready, "peer=").to_string(),
+    );
+    printed(&ndb(&["restore", &backup, "--group", "1"], &data));
+    let recover = ["cluster", "recover", "--accept-data-loss"];
+    let join = ["--join", &peer, "--join-token", &cluster.token];
+    printed(&ndb(&[&recover[..], &join[..]].concat(), &data));
+    let recovered = cluster.start(3, None);
+    let tables = "SELECT count(*) FROM ndb_space WHERE kind = 'table' AND database = 'gone'";
+    until_in(&recovered, "home", tables, "1").await;
+    let ada = open(&recovered, "ada", "home").await.expect("a session");
+    let refused = ada.simple_query(&drop).await.expect_err("no superuser");
+    assert_eq!(refused.code().map(|own| own.code()), Some("42501"));
+    assert_eq!(answer(&recovered, "home", &drop).await, "");
+    until_in(&recovered, "home", tables, "0").await;
+}
+
+#[tokio::test]
 async fn logins_end_in_every_group() {
     let (cluster, mut nodes) = start(2).await;
     let setup = [

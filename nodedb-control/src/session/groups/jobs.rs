@@ -4,6 +4,7 @@
 //! a second. The next request says what is committed. So the traffic between groups does not depend on their load, and no
 //! statement waits for this job except those that change the directory (G3).
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,7 @@ use nodedb_transaction::node::groups::messages::{DirectoryCopy, Row};
 use nodedb_transaction::node::groups::{Answer, Message, Route, no_answer, versions};
 use nodedb_transaction::node::{Node, Worker, monitor};
 use nodedb_transaction::persist::{self, directory::pass_ids};
-use nodedb_types::{CommitTs, Failure, Result, RoleId, threshold};
+use nodedb_types::{CommitTs, DatabaseId, Failure, Result, RoleId, threshold};
 
 use super::{TAG, change, change_as};
 
@@ -49,7 +50,11 @@ pub struct DirectoryUpkeep {
 }
 
 /// The job that deletes the contents of databases which group 0 has dropped.
-pub struct DatabaseCleanup;
+#[derive(Default)]
+pub struct DatabaseCleanup {
+    /// The orphaned databases that this leader has logged.
+    reported: BTreeSet<DatabaseId>,
+}
 
 /// Deletes the dead letters of the worker's database. They may be too many for the transaction that deletes the rest.
 pub(super) async fn delete_letters(worker: &Worker) -> Result<()> {
@@ -68,6 +73,7 @@ impl BackgroundJob for DatabaseCleanup {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let (node, mut outcome) = (&context.worker.node, Ok(()));
+            super::orphans::report(node, &mut self.reported);
             let all = copy::dropping(&node.catalogs.shared()).into_iter();
             for id in all.take_while(|_| node.has_directory() && !context.must_stop()) {
                 let worker = context.worker.with_database(id)?;

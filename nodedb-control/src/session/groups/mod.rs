@@ -5,10 +5,12 @@
 //! | here | the answers to the requests of other groups |
 //! | `forward` | statements on roles, tokens and databases, which run in group 0 |
 //! | [`jobs`] | copying the directory, and deleting dropped databases |
+//! | `orphans` | the databases whose data a group has kept, although the directory lacks them |
 //! | [`split`] | the steps of a split |
 
 pub(super) mod forward;
 pub mod jobs;
+pub(super) mod orphans;
 pub mod split;
 
 use std::cell::Cell;
