@@ -6,9 +6,11 @@ import json
 import os
 from pathlib import Path
 
+from testbed.server import Server
+
 from .rows import ask
 from .single import Node, restore
-from .trial import Finding, wrong_clock
+from .trial import Finding, until, wrong_clock
 
 AHEAD_S = 60 * 86400
 AGING = [
@@ -19,6 +21,8 @@ AGING = [
     "CREATE TABLE payments (v int)",
     "CREATE TABLE versions (id int PRIMARY KEY) WITH SYSTEM VERSIONING WITH (history_retention = '30 days')",
     "INSERT INTO versions VALUES (1)",
+    "CREATE TABLE ticks (at timestamptz)",
+    "CREATE SCHEDULE ticking EVERY '1 second' AS INSERT INTO ticks VALUES (now())",
 ]
 
 
@@ -36,6 +40,14 @@ def pay(server):
             raise Finding(f"a request with an idempotency key gets the status {status}")
 
 
+def expect_ticks(server: Server) -> None:
+    """The schedule must go on by the present clock, also after a run in the far future."""
+    [(begun,)] = ask(server, "SELECT now()::text")
+    enough = f"SELECT count(*) >= 2 FROM ticks WHERE at BETWEEN '{begun}' AND now()"
+    if not until(lambda: ask(server, enough) == [(True,)], 30):
+        raise Finding(f"a schedule has stopped at {begun}")
+
+
 def nothing_ages(trial):
     server, trial.event = trial.server("node", cores=1), "a start with a clock that is 60 days ahead"
     server.start()
@@ -51,6 +63,7 @@ def nothing_ages(trial):
         server.start()
         ask(server, f"INSERT INTO points VALUES ('{today}', 1)", "WAIT FOR CONSUMER days", *changes)
         pay(server)
+        expect_ticks(server)
     expect(server, "SELECT sum(total)::int FROM days", 2)
     expect(server, "SELECT count(*) FROM payments", 1)
     expect(server, f"SELECT count(*) FROM versions FOR SYSTEM_TIME AS OF '{today}'", 1)

@@ -9,6 +9,9 @@
 //!
 //! A procedure that commits also commits the row. So does a statement that cannot run in a transaction, before it begins.
 //! If the server stops during such a run, its status stays `started` and it is not repeated.
+//!
+//! After the clock was set back, a schedule waits until its last due time has passed. But a clock that was far ahead has
+//! skipped the times in between. The schedule then goes on with the next of these times, and forgets its runs of the future.
 
 mod port;
 
@@ -18,7 +21,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::budget::share::{Permit, Shares};
-use nodedb_bridge::cron::{Run, Schedule};
+use nodedb_bridge::cron::{Missed, Run, Schedule};
 use nodedb_types::limits::{SCHEDULE_RUNS_MAX, SCHEDULE_RUNS_OF_OWNER_MAX};
 use nodedb_types::{CollectionId, Result, RoleId, SqlState};
 use tokio::sync::Semaphore;
@@ -30,13 +33,22 @@ const SECOND_US: i64 = 1_000_000;
 const SOON_US: i64 = 3 * SECOND_US / 2;
 /// The pause after the row of a run could not be written.
 const RETRY_US: i64 = 10 * SECOND_US;
+/// A time that is so many seconds after the present comes from a clock that was set back since.
+const AHEAD_SECONDS: i64 = 60;
 /// The pause of a run whose owner has its share of the node's runs.
 const SHARE_WAIT_NS: u64 = 20_000_000;
 
+struct Known {
+    schedule: Arc<Schedule>,
+    /// When its task is needed next, in microseconds since 1970. The task holds a second reference.
+    due_us: Arc<AtomicI64>,
+    /// When its last task began. If the clock is set back beyond that, `due_us` is outdated.
+    begun_us: i64,
+}
+
 /// Tracks the schedules of one database: when each is due next, and whether a task is handling it.
 pub struct Schedules {
-    /// Each with when its task is needed next, in microseconds since 1970. The task holds a second reference.
-    known: HashMap<CollectionId, (Arc<Schedule>, Arc<AtomicI64>)>,
+    known: HashMap<CollectionId, Known>,
     /// The runs of all databases (B2).
     all_runs: Shares,
     /// The runs of each owner in this database, which wait in order.
@@ -59,19 +71,23 @@ impl Schedules {
         let now_us = database.now_us();
         let has_task = |due: &Arc<AtomicI64>| Arc::strong_count(due) > 1;
         self.known
-            .retain(|_, (schedule, due)| has_task(due) || database.is_current(schedule));
+            .retain(|_, own| has_task(&own.due_us) || database.is_current(&own.schedule));
         self.runs_of.retain(|_, runs| Arc::strong_count(runs) > 1);
         for schedule in database.schedules() {
-            let (_, due) = self
-                .known
-                .entry(schedule.id)
-                .or_insert_with(|| (schedule.clone(), Arc::default()));
+            let known = self.known.entry(schedule.id).or_insert_with(|| Known {
+                schedule: schedule.clone(),
+                due_us: Arc::default(),
+                begun_us: now_us,
+            });
+            let due = &known.due_us;
+            let is_set_back = known.begun_us > now_us + AHEAD_SECONDS * SECOND_US;
             if has_task(due)
-                || due.load(Ordering::Relaxed) > now_us + SOON_US
+                || due.load(Ordering::Relaxed) > now_us + SOON_US && !is_set_back
                 || database.is_paused(&schedule)
             {
                 continue;
             }
+            known.begun_us = now_us;
             let own = self.runs_of.entry(schedule.access.owner);
             let own = own.or_insert_with(|| Arc::new(Semaphore::new(SCHEDULE_RUNS_OF_OWNER_MAX)));
             let task = Task {
@@ -95,7 +111,8 @@ struct Task<D> {
 
 impl<D: Database> Task<D> {
     async fn serve(self, due_us: Arc<AtomicI64>) {
-        let next_us = self.run_due().await.unwrap_or_else(|failure| {
+        let planned = due_us.load(Ordering::Relaxed) / SECOND_US;
+        let next_us = self.run_due(planned).await.unwrap_or_else(|failure| {
             if !self.database.must_stop() {
                 Author::of_owner(self.schedule.access.owner).logs(|| {
                     tracing::warn!(
@@ -132,11 +149,36 @@ impl<D: Database> Task<D> {
         None
     }
 
-    /// Makes the runs that are due now or soon. Returns the next due time.
-    async fn run_due(&self) -> Result<i64> {
+    /// Whether the last run or the definition is from a clock that was ahead, and that has skipped the present. With
+    /// `missed = 'all'` the skipped times have had their runs.
+    fn was_clock_ahead(&self, last: Option<i64>) -> bool {
+        let (database, schedule) = (&self.database, &self.schedule);
+        let newest = last.unwrap_or(schedule.since).max(schedule.since);
+        newest > database.now_us() / SECOND_US + AHEAD_SECONDS
+            && schedule.missed != Missed::All
+            && database.is_time_new()
+    }
+
+    /// Makes the runs that are due now or soon. `planned` is the due time that the last task has found, in seconds since
+    /// 1970. Returns the next due time.
+    async fn run_due(&self, planned: i64) -> Result<i64> {
         let (database, schedule) = (&self.database, &self.schedule);
         let mut last = database.last_run(schedule).await?.map(|run| run.due);
-        while let Some(next) = schedule.next(last) {
+        // After a wrong clock nothing is made up for, except the run for which this task was started.
+        let now = database.now_us() / SECOND_US;
+        let is_planned = (now - AHEAD_SECONDS..=now).contains(&planned);
+        let begun = if is_planned { planned - 1 } else { now };
+        loop {
+            let was_ahead = self.was_clock_ahead(last);
+            let next = if was_ahead {
+                let recent = last.filter(|due| *due <= database.now_us() / SECOND_US);
+                schedule.timing.next(recent.unwrap_or(begun).max(begun))
+            } else {
+                schedule.next(last)
+            };
+            let Some(next) = next else {
+                return Ok(i64::MAX);
+            };
             let wait_us = next * SECOND_US - database.now_us();
             if wait_us > SOON_US || !self.goes_on() {
                 return Ok(next * SECOND_US);
@@ -149,12 +191,14 @@ impl<D: Database> Task<D> {
             database.reload_pause(schedule).await?;
             if permits.1.is_some() && self.goes_on() {
                 let (due, is_run) = schedule.choose(next, database.now_us() / SECOND_US);
+                if was_ahead {
+                    database.forget_after(schedule, due).await?;
+                }
                 self.handle(due, is_run).await?;
                 database.prune(schedule).await?;
                 last = Some(due);
             }
         }
-        Ok(i64::MAX)
     }
 
     /// Leaves a row for this due time in the history.

@@ -16,6 +16,9 @@ pub trait Database: Clone + 'static {
     /// The wall clock, in microseconds since 1970.
     fn now_us(&self) -> i64;
 
+    /// Whether the wall clock shows the present time for the first time, and that is after the database's first start.
+    fn is_time_new(&self) -> bool;
+
     /// Whether schedules must not start any more runs, because the background jobs or the node are stopping.
     fn must_stop(&self) -> bool;
 
@@ -57,6 +60,9 @@ pub trait Database: Clone + 'static {
 
     /// Adds a failed or missed run to a schedule's history.
     fn record(&self, schedule: &Schedule, run: &Run) -> impl Future<Output = Result<()>>;
+
+    /// Deletes the runs of a schedule that were due after `due`, in seconds since 1970.
+    fn forget_after(&self, schedule: &Schedule, due: i64) -> impl Future<Output = Result<()>>;
 
     /// Deletes the old runs that exceed the length limit of a schedule's history. If the schedule was dropped, deletes all
     /// its runs.

@@ -16,7 +16,7 @@ use nodedb_sql::statement::transaction::Modes;
 use nodedb_transaction::background::{BackgroundJob, JobContext};
 use nodedb_transaction::catalog::consumer::Kind;
 use nodedb_transaction::catalog::schedule::{read_run, run_row};
-use nodedb_transaction::catalog::system::SCHEDULE_RUNS;
+use nodedb_transaction::catalog::system::{SCHEDULE_RUNS, integer, part_key};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::{Origin, cut};
 use nodedb_transaction::node::consumers::State;
@@ -65,6 +65,12 @@ impl Database for JobDatabase {
 
     fn now_us(&self) -> i64 {
         self.0.worker.node.clock.time().unix_us()
+    }
+
+    fn is_time_new(&self) -> bool {
+        let (times, now_us) = (self.0.worker.node.clock.wall_times(), self.now_us());
+        times.0.first().is_some_and(|own| own.start_us < now_us)
+            && times.commit_at(now_us, now_us).is_ok()
     }
 
     fn must_stop(&self) -> bool {
@@ -133,6 +139,15 @@ impl Database for JobDatabase {
         store::put(&self.0.worker, SCHEDULE_RUNS, row(schedule, run.clone())).await
     }
 
+    async fn forget_after(&self, schedule: &Schedule, due: i64) -> Result<()> {
+        let (worker, last) = (&self.0.worker, integer(&part_key(schedule.id, due as u32))?);
+        let snapshot = worker.slot.acquire();
+        let statement = worker.system_statement(snapshot.snapshot());
+        let mut keys = parts::keys(worker, &statement, SCHEDULE_RUNS, schedule.id).await?;
+        keys.retain(|key| integer(key).is_ok_and(|own| own > last));
+        delete_runs(worker, &keys).await
+    }
+
     async fn prune(&self, schedule: &Schedule) -> Result<()> {
         let worker = &self.0.worker;
         let catalog = worker.catalog.load();
@@ -146,12 +161,16 @@ impl Database for JobDatabase {
             keys.len()
                 .saturating_sub(now.map_or(0, |now| now.history as usize)),
         );
-        for keys in keys.chunks(parts::ROWS_AT_A_TIME) {
-            let rows = keys.iter().map(store::row_delete).collect::<Result<_>>()?;
-            store::write(worker, SCHEDULE_RUNS, rows).await?;
-        }
-        Ok(())
+        delete_runs(worker, &keys).await
     }
+}
+
+async fn delete_runs(worker: &Worker, keys: &[Value]) -> Result<()> {
+    for keys in keys.chunks(parts::ROWS_AT_A_TIME) {
+        let rows = keys.iter().map(store::row_delete).collect::<Result<_>>()?;
+        store::write(worker, SCHEDULE_RUNS, rows).await?;
+    }
+    Ok(())
 }
 
 /// The row of a run, with its result cut to the length of a statement's text in `pg_stat_activity`.
