@@ -19,7 +19,7 @@ use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::{CursorPosition, CursorRow, RowState};
 use nodedb_expr::size::encoded;
-use nodedb_query::plans::Prepared;
+use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::extension::clauses;
 use nodedb_sql::name::fold;
 use nodedb_sql::parse::{self, Parsed, Statement};
@@ -27,7 +27,7 @@ use nodedb_sql::statement::cursor::{CursorStatement, Direction};
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::node::listed::{Details, Listing};
 use nodedb_transaction::transaction::Transaction;
-use nodedb_transaction::transaction::moved_rows::Followed;
+use nodedb_transaction::transaction::moved_rows::{Followed, departure_test};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -249,6 +249,7 @@ impl Cursor {
                     Value::Int8(id) => RowState::Read(id),
                     _ => RowState::Deleted,
                 },
+                may_have_left: before.may_have_left.clone(),
             })
         });
         let (name, rows) = (self.current.name.clone(), rows.collect::<Result<_>>()?);
@@ -662,6 +663,9 @@ impl Session {
         if !is_held {
             self.suspend_next(query, false);
         }
+        let locks = matches!(&query.kind, Kind::Bound(bound) if bound.locks_rows());
+        let unlocked = self.transaction().filter(|_| !is_held && !locks);
+        let may_have_left = unlocked.and_then(|own| departure_test(own));
         let run = self.run_counted(query, parameters, own);
         let execution = deadline.guard(run).await??;
         let all = execution.columns.as_deref().unwrap_or_default();
@@ -674,6 +678,7 @@ impl Session {
             key: Value::Null,
             stored_in: Value::Null,
             state: RowState::Deleted,
+            may_have_left: may_have_left.clone(),
         });
         let current = Arc::new(CursorPosition {
             name: name.as_str().into(),

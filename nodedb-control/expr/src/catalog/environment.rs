@@ -74,7 +74,13 @@ pub struct CursorRow {
     /// The OID of the table or partition that stores the row.
     pub stored_in: Value,
     pub state: RowState,
+    /// `None` if the cursor locks its rows, or if a write of a row that has changed fails anyway.
+    pub may_have_left: Option<DepartureTest>,
 }
+
+/// Tells whether another transaction may have given a cursor's row another key, or its key to another row. The arguments
+/// are the OID of the table or partition, the row's key and its id.
+pub type DepartureTest = Arc<dyn Fn(i64, &[u8], i64) -> bool + Send + Sync>;
 
 /// What the cursor's transaction has done with the row that a cursor is on.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -160,7 +160,19 @@ fn current_row<'a>(values: &[Value], environment: &'a Environment) -> Result<&'a
 }
 
 fn cursor_row_id(values: &[Value], environment: &Environment) -> Result<Value> {
-    match current_row(values, environment)?.state {
+    let row = current_row(values, environment)?;
+    let may_have_left = |id: i64| match (&row.may_have_left, &row.stored_in, &row.key) {
+        (Some(test), Value::Int8(table), Value::Bytea(key)) => test(*table, key, id),
+        _ => false,
+    };
+    match row.state {
+        RowState::Read(id) if may_have_left(id) => {
+            let message = "could not serialize access due to concurrent update";
+            Err(Failure::new(SqlState::SerializationFailure, message)
+                .with_detail("The cursor's row may have another key now, or its key another row.")
+                .with_hint("Declare the cursor with FOR UPDATE.")
+                .without_retry())
+        }
         RowState::Read(id) => Ok(Value::Int8(id)),
         RowState::Moved => Ok(Value::Null),
         RowState::Deleted => Ok(Value::Int8(0)),

@@ -12,11 +12,13 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{CommandNumber, Expected, StagedRow};
-use nodedb_expr::catalog::environment::{CursorRow, RowState};
+use nodedb_expr::catalog::environment::{CursorRow, DepartureTest, RowState};
 use nodedb_expr::oid::table_oid;
 use nodedb_planner::plan::Command;
-use nodedb_types::{Collection, Value};
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_types::{Collection, Surrogate, Value};
 
+use super::Transaction;
 use crate::node::Node;
 use crate::node::moves::{Marks, MovesGuard};
 
@@ -59,6 +61,24 @@ pub struct Followed {
     tables: Vec<i64>,
     /// The length of the log when the cursor was opened.
     first: usize,
+}
+
+/// Returns the test for the rows of a cursor that locks nothing. Call it before the cursor takes its snapshot.
+pub fn departure_test(transaction: &Transaction) -> Option<DepartureTest> {
+    if transaction.isolation() != Isolation::ReadCommitted {
+        return None;
+    }
+    let (node, catalog) = (transaction.worker.node.clone(), transaction.catalog());
+    let since = transaction.snapshot().snapshot();
+    Some(Arc::new(move |oid: i64, key: &[u8], id: i64| {
+        let table = catalog.all_collections().find(|own| table_oid(own) == oid);
+        table
+            .zip(Surrogate::new(id as u32))
+            .is_some_and(|(table, row)| {
+                node.moves.may_have_moved(table.id, row, since)
+                    || node.moves.may_be_reused(table.id, key, since)
+            })
+    }))
 }
 
 impl MovedRows {

@@ -253,6 +253,8 @@ impl Load {
         if !table.references.is_empty() && are_ignored(&self.context, table) {
             Box::pin(refuse_graph(&self.context, &self.command, table)).await?;
         }
+        let marks = &self.command.transaction.moved_rows.marks;
+        marks.borrow_mut().add_load(table.id);
         let (at, target) = (self.tables.len(), self.targets.len());
         let entries = constraints.entries.iter().map(|own| own.collection.id);
         let targets = [table.id].into_iter().chain(entries);

@@ -178,6 +178,8 @@ pub(super) async fn write_in_place(
             }
         },
     };
+    let marks = &command.transaction.moved_rows.marks;
+    (marks.borrow_mut()).add_keyed(target.collection.id, plan.command, &rows);
     let mut pinned = command.transaction.take_pinned();
     let updated = match (&rows[..], plan.command) {
         ([row], plan::Command::Update) => Some((target.collection.id, row.key.clone())),
