@@ -23,7 +23,7 @@ pub enum Internal {
     SleepFor,
     SleepUntil,
     SetConfig,
-    /// `current_setting` in a statement that also calls `set_config`.
+    /// `current_setting` in a statement that may change a setting.
     CurrentSetting,
     SetSeed,
     /// `pg_terminate_backend` with a time to wait.

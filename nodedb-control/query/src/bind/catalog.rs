@@ -116,7 +116,10 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
         ];
         binder.statement.calls.routines = true;
         // The condition of a view or a policy must compare all rows with the same value.
-        let callee = Arc::new(Callee::of_current_setting(if binder.source.is_stored {
+        let source = &binder.source;
+        let is_per_row = source.is_of_table && source.guarding.is_empty();
+        let is_fixed = source.is_stored && !is_per_row;
+        let callee = Arc::new(Callee::of_current_setting(if is_fixed {
             Volatility::Stable
         } else {
             Volatility::Volatile
@@ -124,6 +127,7 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
         return Ok(Some(Expr::Routine { callee, arguments }));
     }
     binder.statement.reads_catalog = true;
+    binder.statement.effects.settings.has_constant = true;
     let mut settings = binder.context.catalog.settings();
     let is_wanted = |own: &nodedb_expr::catalog::Setting| matches!(&name, Expr::Unknown(Unknown::Text(wanted, _)) if own.name.eq_ignore_ascii_case(wanted));
     let is_custom =

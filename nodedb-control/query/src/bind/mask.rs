@@ -346,7 +346,7 @@ fn bind_mask(binder: &mut Binder<'_>, scan: &Scan, at: usize) -> Result<Expr> {
     // Like a row policy, a mask is the owner's text, to which the allow lists of a restricted session do not apply.
     inner.source.guarding.push(table.id);
     inner.source.ignores_client = true;
-    inner.statement.effects.names_set_config = Some(false);
+    inner.statement.effects.settings.may_change = Some(false);
     for (id, column) in scan.columns.iter().zip(&table.columns) {
         collation::declare(&mut inner, *id, column.collation.as_ref());
         collation::declare_fields(&mut inner, column.data_type);

@@ -276,7 +276,8 @@ pub fn bind_with(
     }
 }
 
-/// Binds a statement with a binder from `new_binder`. It is bound again if a `COLLATE` clause was discarded that matters.
+/// Binds a statement with a binder from `new_binder`. It is bound again if a `COLLATE` clause was discarded that matters,
+/// or if a setting that may change has become a constant.
 fn bind_statement<'a>(
     statement: &ast::Statement,
     new_binder: impl Fn() -> Binder<'a>,
@@ -288,6 +289,13 @@ fn bind_statement<'a>(
         if binder.statement.rows.collations.lacks_clause() {
             binder = new_binder();
             binder.statement.rows.collations.are_used = true;
+            parts = bind_parts(statement, &mut binder);
+        }
+        if parts.is_ok() && set_config::has_stale_constant(&binder) {
+            let uses_collations = binder.statement.rows.collations.are_used;
+            binder = new_binder();
+            binder.statement.rows.collations.are_used = uses_collations;
+            binder.statement.effects.settings.may_change = Some(true);
             parts = bind_parts(statement, &mut binder);
         }
         binder.statement.rows.pins.extend(types.finish());

@@ -481,7 +481,7 @@ impl Binder<'_> {
         if !tail.limits.is_some() && keys.is_empty() && sets.is_empty() {
             super::set_config::hoist_items(self, &rel, &mut items)?;
         }
-        if self.statement.effects.names_set_config == Some(true) {
+        if self.statement.effects.settings.may_change == Some(true) {
             super::set_config::refuse_late_reads(&items)?;
         }
         let shape = search::Shape {

@@ -1,37 +1,61 @@
 //! Statements that change a setting and read it.
 //!
-//! `current_setting` is usually a constant of its statement. Beside `set_config` it asks the session instead. The executor
-//! starts subqueries first and reads the sides of a join at the same time. So a `set_config` that needs no row becomes a
-//! part that runs before the statement.
+//! `current_setting` is usually a constant of its statement. If the statement may change a setting, it asks the session
+//! instead. When that turns out only after a constant was made, the statement is bound again.
+//!
+//! The executor starts subqueries first and reads the sides of a join at the same time. So a `set_config` that needs no row
+//! becomes a part that runs before the statement.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{Rel, SetCallKind};
 use nodedb_expr::routine::{Internal, Language, Routine};
 use nodedb_planner::relational::lazy::stands_alone;
-use nodedb_types::{Failure, Result, budget};
+use nodedb_sql::normalize::pieces;
+use nodedb_types::{CollectionId, Failure, Result, budget};
 
 use super::Binder;
-use crate::context::BindContext;
+use super::routine::reach;
 
-/// Whether a setting may change while the statement runs. In its own text, the call that changes it can come later.
-pub(super) fn may_change_settings(binder: &mut Binder<'_>) -> bool {
-    let (context, effects) = (binder.context, &mut binder.statement.effects);
-    let runs = effects.is_statement;
-    !binder.statement.routines.is_in_row_expression()
-        && *effects
-            .names_set_config
-            .get_or_insert_with(|| runs && reaches_change(context, context.text))
+/// What the binder knows about the settings of a statement.
+#[derive(Default)]
+pub(super) struct SettingUse {
+    /// Whether the statement may change a setting, as far as it is bound. `None` until that matters.
+    pub may_change: Option<bool>,
+    /// Whether a `current_setting` has become a constant.
+    pub has_constant: bool,
+    /// The functions of the triggers that fire before the statement has computed all of its values.
+    pub early_triggers: Vec<CollectionId>,
 }
 
-/// Notes that the statement runs the SQL `text` of a view or a routine, which may change a setting.
-pub(super) fn note_settings_in(binder: &mut Binder<'_>, text: &str) {
+/// Whether a setting is known to change while the statement runs. [`has_stale_constant`] finds the other cases.
+pub(super) fn may_change_settings(binder: &mut Binder<'_>) -> bool {
+    let (text, effects) = (binder.context.text, &mut binder.statement.effects);
+    let (runs, known) = (effects.is_statement, &mut effects.settings.may_change);
+    !binder.statement.routines.is_in_derived_value()
+        && *known.get_or_insert_with(|| runs && names_set_config(text))
+}
+
+/// Notes that the statement calls `routine`. The source of a built-in one is its name.
+pub(super) fn note_call(binder: &mut Binder<'_>, routine: &Routine) {
     let effects = &mut binder.statement.effects;
-    if effects.is_statement && names_set_config(text) {
-        effects.names_set_config = Some(true);
+    if effects.is_statement && names_set_config(&routine.source) {
+        effects.settings.may_change = Some(true);
     }
+}
+
+/// Whether a bound statement has a setting as a constant, although something that it runs may change settings.
+pub(super) fn has_stale_constant(binder: &Binder<'_>) -> bool {
+    let (context, statement) = (binder.context, &binder.statement);
+    let settings = &statement.effects.settings;
+    if !settings.has_constant || !statement.calls.routines {
+        return false;
+    }
+    let triggers = settings.early_triggers.iter().copied();
+    let called = statement.routines.called_ids().chain(triggers);
+    let called = Vec::from_iter(called.filter_map(|id| context.catalog.routine(id)));
+    settings.may_change == Some(true) || reach::may_run(context, &called, changes_settings)
 }
 
 fn names_set_config(text: &str) -> bool {
@@ -39,54 +63,17 @@ fn names_set_config(text: &str) -> bool {
     text.to_ascii_lowercase().contains("set_config")
 }
 
-/// Whether the text of a statement names `set_config`, or a routine that can change a setting, directly or through others.
-/// It compares only words, so it can be true for a statement that changes nothing.
-fn reaches_change(context: &BindContext<'_>, text: &str) -> bool {
-    if names_set_config(text) {
-        return true;
-    }
-    let mut unreached = context.catalog.routines();
-    if unreached.is_empty() {
-        return false;
-    }
-    let mut texts = vec![text.to_lowercase()];
-    while !texts.is_empty() {
-        let words = texts.iter().flat_map(|own| own.split(is_separator));
-        let words: HashSet<&str> = budget::ticking(words).collect();
-        budget::spend(unreached.len());
-        let is_named = |own: &mut Arc<Routine>| {
-            let name = own.name.to_lowercase();
-            name.split(is_separator).all(|word| words.contains(word))
-        };
-        let named = unreached.extract_if(.., is_named);
-        let sources = Vec::from_iter(named.map(|own| own.source.to_lowercase()));
-        if sources
-            .iter()
-            .any(|own| names_set_config(own) || has_set_statement(own))
-        {
-            return true;
-        }
-        texts = sources;
-    }
-    false
-}
-
-fn is_separator(c: char) -> bool {
-    !c.is_alphanumeric() && c != '_'
-}
-
-/// Whether a routine's body, in lower case, has `SET` or `RESET` where a statement can begin.
-fn has_set_statement(body: &str) -> bool {
-    const BEFORE: [&str; 8] = [";", "'", "$", "*/", "begin", "then", "else", "loop"];
-    body.match_indices("set").any(|(at, word)| {
-        let before = &body[..at];
-        let before = before.strip_suffix("re").unwrap_or(before);
-        if !body[at + word.len()..].starts_with(char::is_whitespace) {
-            return false;
-        }
-        let before = before.trim_end();
-        before.is_empty() || BEFORE.iter().any(|end| before.ends_with(end))
-    })
+/// Whether a routine's body has `set_config`, or `SET` or `RESET` where a statement can begin.
+fn changes_settings(routine: &Routine) -> bool {
+    const BEFORE: [&str; 6] = ["", ";", "begin", "then", "else", "loop"];
+    let is_any = |word: &str, all: &[&str]| all.iter().any(|own| own.eq_ignore_ascii_case(word));
+    let mut before = "";
+    let mut all = pieces(&routine.source).filter(|own| !own.is_blank);
+    names_set_config(&routine.source)
+        || all.any(|own| {
+            let before = std::mem::replace(&mut before, own.text);
+            is_any(own.text, &["set", "reset"]) && is_any(before, &BEFORE)
+        })
 }
 
 fn has_set_config(routines: &[Arc<Routine>]) -> bool {

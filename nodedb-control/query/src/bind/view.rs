@@ -138,7 +138,6 @@ pub(super) fn in_view<'a, T>(
     binder.statement.effects.tests_hidden_rows |= hides;
     binder.statement.effects.hiding_views += usize::from(hides);
     binder.note_owner(&view.access, &view.name);
-    super::set_config::note_settings_in(binder, &view.query);
     binder
         .statement
         .effects

@@ -32,8 +32,7 @@ use super::{Binder, Template, document, lock};
 #[derive(Default)]
 pub(super) struct Effects {
     pub shows: super::Figures,
-    /// Whether the statement, or a view or a routine that it has named so far, has the name `set_config`. `None` until that matters.
-    pub names_set_config: Option<bool>,
+    pub settings: super::set_config::SettingUse,
     /// Whether row policies or a security barrier view hide rows from the statement's role.
     pub hides_rows: bool,
     /// Whether the cores may test the statement's conditions on rows that a policy or a view hides only afterwards.

@@ -44,6 +44,11 @@ impl RoutineState {
         self.is_of_row && self.inlining.is_empty()
     }
 
+    /// Whether the binder is directly in a per-row expression whose value is stored, or which is not evaluated.
+    pub(in crate::bind) fn is_in_derived_value(&self) -> bool {
+        self.is_in_row_expression() && (!self.is_of_check || self.is_unchecked)
+    }
+
     /// Whether the binder is in a function that it inlines into a rule of a table which will not be evaluated.
     pub(in crate::bind) fn is_unchecked_body(&self) -> bool {
         self.is_unchecked && self.is_of_row && self.is_inlining()

@@ -435,7 +435,7 @@ fn body_expression(
     inner.statement.routines.is_of_row = binder.statement.routines.is_of_row;
     inner.statement.routines.is_of_check = binder.statement.routines.is_of_check;
     inner.statement.routines.is_probing = binder.statement.routines.is_probing;
-    inner.statement.effects.names_set_config = Some(set_config::may_change_settings(binder));
+    inner.statement.effects.settings.may_change = Some(set_config::may_change_settings(binder));
     inner.source.is_in_definition = crate::bind::end_user::is_in_definition(binder);
     inner.source.is_in_rule = crate::bind::rule_calls::is_in_rule(&binder.source);
     inner.source.has_default_formats = binder.source.has_default_formats;
@@ -490,6 +490,7 @@ fn body_expression(
     binder.statement.calls.locks |= inner.statement.calls.locks;
     binder.statement.effects.shows.core_counters |= inner.statement.effects.shows.core_counters;
     binder.statement.reads_catalog |= inner.statement.reads_catalog;
+    binder.statement.effects.settings.has_constant |= inner.statement.effects.settings.has_constant;
     binder.statement.has_passing_constants |= inner.statement.has_passing_constants;
     binder.statement.effects.shows.row_counts |= inner.statement.effects.shows.row_counts;
     binder.statement.effects.shows.sizes |= inner.statement.effects.shows.sizes;

@@ -516,7 +516,7 @@ impl Binder<'_> {
         }
         inline::check_schema(self, routine)?;
         self.note_called(routine.id);
-        super::set_config::note_settings_in(self, &routine.source);
+        super::set_config::note_call(self, routine);
         self.note_owner(&routine.access, &routine.name);
         if let (Some(resolver), [only]) =
             (self.definition.resolver_mut(), &name_parts(written)?[..])

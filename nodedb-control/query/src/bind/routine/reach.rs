@@ -57,6 +57,24 @@ pub(in crate::bind) fn may_see_effects(context: &BindContext<'_>, triggers: &[&T
         && reached(context, words).is_none_or(|all| all.uses_sequences || !all.tables.is_empty())
 }
 
+/// Whether `test` may hold for one of the routines `called`, or for a routine that runs during their calls.
+pub(in crate::bind) fn may_run(
+    context: &BindContext<'_>,
+    called: &[Arc<Routine>],
+    test: fn(&Routine) -> bool,
+) -> bool {
+    if called.is_empty() {
+        return false;
+    }
+    let mut words = Words::default();
+    called.iter().for_each(|own| words.add_routine(own));
+    reached(context, words).is_none_or(|all| {
+        let triggers = all.tables.iter().flat_map(|own| &own.triggers);
+        let mut functions = triggers.filter_map(|own| context.catalog.routine(own.routine));
+        called.iter().chain(&all.routines).any(|own| test(own)) || functions.any(|own| test(&own))
+    })
+}
+
 /// Whether the rows of `table` may decide what a call of `routine` can access. That is so if a row policy, a view or a
 /// `SECURITY DEFINER` routine may read them during the call.
 pub fn may_grant_access(
@@ -129,6 +147,8 @@ fn root(context: &BindContext<'_>, table: &Arc<Collection>) -> CollectionId {
 #[derive(Default)]
 struct Reached {
     tables: Vec<Arc<Collection>>,
+    /// The routines that it may call, without those of triggers.
+    routines: Vec<Arc<Routine>>,
     /// Whether it may use a view or a routine that has the rights of its owner.
     has_other_rights: bool,
     uses_sequences: bool,
@@ -149,6 +169,7 @@ fn reached(context: &BindContext<'_>, mut words: Words) -> Option<Reached> {
         for routine in Vec::from_iter(routines.extract_if(.., |own| words.has(&own.name))) {
             found.has_other_rights |= routine.attributes.is_security_definer;
             words.add_routine(&routine);
+            found.routines.push(routine);
         }
         for view in Vec::from_iter(views.extract_if(.., |own| words.has(&own.name))) {
             found.has_other_rights |= !view.options.is_invoker();

@@ -191,6 +191,10 @@ pub(super) fn triggers(
         {
             let function = trigger_function(binder.context, definition)?;
             binder.note_owner(&function.access, &function.name);
+            if definition.timing != Timing::After {
+                let settings = &mut binder.statement.effects.settings;
+                settings.early_triggers.push(function.id);
+            }
             all.push(PlannedTrigger {
                 definition: definition.clone(),
                 event: *event,
