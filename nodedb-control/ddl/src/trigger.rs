@@ -25,6 +25,7 @@ use super::object::view::{self, Altering};
 use super::object::{new_id, routine};
 use super::stop::Stop;
 use super::table::alter::revalidate_bodies;
+use super::table::unchecked::{check_edges, may_skip_rows};
 
 /// How long a type change waits for an async trigger. The trigger may itself be waiting for the table.
 const EVENTS_WAIT_NS: u64 = 10_000_000_000;
@@ -104,11 +105,16 @@ impl Subject {
                 view::replace(ddl, changed).await
             }
             None => {
-                ddl.replace(Collection {
+                let changed = Collection {
                     triggers,
                     ..Collection::clone(&self.table)
-                })
-                .await
+                };
+                let is_trusted_now = may_skip_rows(&self.table) && !may_skip_rows(&changed);
+                ddl.replace(changed).await?;
+                if is_trusted_now {
+                    Box::pin(check_edges(ddl, &self.table)).await?;
+                }
+                Ok(())
             }
         }
     }

@@ -4,10 +4,12 @@
 //! PostgreSQL, nothing checks them afterwards. Only the walks of property graphs rely on foreign keys. So such writes are
 //! refused for the tables of a graph, and a new graph checks the foreign keys between its tables.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_transaction::transaction::locks::table;
 use nodedb_types::schema::ReferenceTiming;
+use nodedb_types::trigger::Timing;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
 use super::alter::{first_orphan, no_constraint};
@@ -62,6 +64,28 @@ pub(super) async fn set_timing(
         stop.unless(Box::pin(check_between(ddl, &tables))).await??;
     }
     Ok(())
+}
+
+/// Whether a trigger of the table can skip a cascade. A graph does not rely on the foreign keys of such a table.
+pub(crate) fn may_skip_rows(table: &Collection) -> bool {
+    let mut triggers = table.triggers.iter();
+    triggers.any(|own| own.timing == Timing::Before && own.is_per_row)
+}
+
+/// Fails with 23503 if a locked table of a graph has a row that violates a valid foreign key to a table of a graph.
+pub(crate) async fn check_edges(ddl: &DdlContext, table: &Collection) -> Result<()> {
+    let catalog = ddl.catalog();
+    if !catalog.is_in_graph(&table.name) {
+        return Ok(());
+    }
+    let targets = table.references.iter().map(|key| key.to);
+    let targets = BTreeSet::from_iter(targets.chain([table.id]));
+    let tables = targets
+        .iter()
+        .filter_map(|id| catalog.collection_by_id(*id));
+    let mut names = Vec::from_iter(tables.map(|own| own.name.clone()));
+    names.retain(|name| catalog.is_in_graph(name));
+    check_between(ddl, &names).await
 }
 
 /// Fails with 23503 if a row of one of `tables` violates a valid foreign key to one of them. It first waits for the
