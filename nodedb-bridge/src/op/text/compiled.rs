@@ -294,6 +294,11 @@ impl Compiler<'_> {
                 Some(Term::Prefix(token.text.into()))
             }
             (Kind::Stop, _) => None,
+            (Kind::Word, Form::Fuzzy(1..)) if token.text.len() > TOKEN_BYTES_MAX => {
+                return Err(too_complex(format!(
+                    "a fuzzy word in a text query may have at most {TOKEN_BYTES_MAX} bytes"
+                )));
+            }
             (Kind::Word, Form::Fuzzy(edits)) if token.text.len() <= TOKEN_BYTES_MAX => {
                 self.fuzzy_words += 1;
                 if self.fuzzy_words > FUZZY_WORDS_MAX {
