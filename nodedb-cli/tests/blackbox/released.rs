@@ -2,6 +2,7 @@
 //!
 //! `oracles/released/` has made the archives in `tests/released/`, and describes them. They are never made again.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -23,7 +24,7 @@ const SERVERS: [(u32, &str); 3] = [(9, "server"), (12, "encrypted"), (12, "serve
 struct Stored(Folder);
 
 impl Stored {
-    fn of(format: u32) -> Stored {
+    fn of(format: impl std::fmt::Display) -> Stored {
         let path = format!("tests/released/format-{format}.tar.zst");
         let archive = std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
         let folder = Folder::new("released");
@@ -161,6 +162,33 @@ async fn a_killed_server_of_each_release_opens_in_place() {
     }
 }
 
+/// The archive has a data directory of format 9, and in `made-by.sql` the statements that made it.
+#[tokio::test]
+async fn calls_and_generated_values_of_format_9_are_converted() {
+    let (stored, database) = (Stored::of("9-calls"), json!("nodedb"));
+    let log = stored.0.path().join("log");
+    let start = || {
+        let mut command = serving(Path::new("server"), &["--cores", "2"]);
+        command.stderr(std::fs::File::create(&log).expect("a log"));
+        Server::launch(command.current_dir(stored.0.path())).expect("the server starts")
+    };
+    let refused = |server: Server| {
+        assert!(server.terminate().success());
+        let log = std::fs::read_to_string(&log).expect("the log");
+        let tables = log.split("could not compute the values of table ").skip(1);
+        BTreeSet::from_iter(tables.filter_map(|rest| Some(rest.split('"').nth(1)?.to_owned())))
+    };
+    let server = start();
+    let all =
+        "SELECT (TABLE calls), caller(), (SELECT folded FROM plain), (SELECT other FROM same_key)";
+    let found = rows(&server, &database, all).await;
+    assert_eq!(found, [json!(["own", "own", "Ä", "Ä"])]);
+    let repair = "UPDATE a_keyed SET a = a; UPDATE parted SET a = a";
+    rows(&server, &database, repair).await;
+    assert_eq!(Vec::from_iter(refused(server)), ["a_keyed", "listed"]);
+    assert_eq!(refused(start()), BTreeSet::new());
+}
+
 #[tokio::test]
 async fn a_backup_of_each_release_is_restored_and_continued() {
     for (format, name) in &SERVERS[..by_level(1, 3)] {
@@ -207,7 +235,7 @@ async fn the_nodes_of_a_cluster_of_each_release_open_in_place() {
     }
 }
 
-/// The exports are loaded by the steps of `docs/guides/upgrades.md`.
+/// The exports are loaded by the steps of `docs/guides/upgrades.md`, except that those of format 1 were stored as NDJSON.
 #[tokio::test]
 async fn the_exports_of_the_first_formats_load() {
     for format in [1, 4] {
@@ -220,8 +248,18 @@ async fn the_exports_of_the_first_formats_load() {
                 let file = format!("{table}.ndjson");
                 stored.ndb(&["import", &file, "--into", table, "--url", &url]);
             }
-            let json_null = "UPDATE basics SET j = 'null' WHERE id = 4";
-            stored.ndb(&["sql", "--url", &url, "-c", json_null]);
+            // NDJSON has lost the JSON null of this row. The text is what format 1 writes for it as CSV.
+            let csv =
+                "id,b,i2,i8,f4,f8,n,p,t,v,y,u,d,ts,tz,iv,j,e,g,gg\n4,,,,,,,,NULL,,,,,,,,null,,,\n";
+            std::fs::write(stored.0.path().join("row.csv"), csv).unwrap();
+            stored.ndb(&[
+                "sql",
+                "--url",
+                &url,
+                "-c",
+                "DELETE FROM basics WHERE id = 4",
+            ]);
+            stored.ndb(&["import", "row.csv", "--into", "basics", "--url", &url]);
         } else {
             stored.ndb(&["sql", "--url", &url, "-f", "roles.sql"]);
             stored.ndb(&["load", "dump.sql", "--url", &url]);

@@ -26,12 +26,15 @@ pub fn convert(worker: &Rc<Worker>) -> LocalBoxFuture<'_, Result<()>> {
         let mut is_done = true;
         for catalog in worker.node.catalogs.snapshots() {
             let id = catalog.database_id();
-            if let Err(failure) = convert_database(&worker.with_database(id)?).await {
-                is_done = false;
-                tracing::error!(
-                    database = id.0,
-                    "could not convert the definitions of format 9: {failure}"
-                );
+            match convert_database(&worker.with_database(id)?).await {
+                Ok(is_whole) => is_done &= is_whole,
+                Err(failure) => {
+                    is_done = false;
+                    tracing::error!(
+                        database = id.0,
+                        "could not convert the definitions of format 9: {failure}"
+                    );
+                }
             }
         }
         if is_done {
@@ -42,21 +45,30 @@ pub fn convert(worker: &Rc<Worker>) -> LocalBoxFuture<'_, Result<()>> {
     })
 }
 
-async fn convert_database(worker: &Rc<Worker>) -> Result<()> {
+/// Returns false if a table has failed. That does not keep the others from being converted.
+async fn convert_database(worker: &Rc<Worker>) -> Result<bool> {
     let task = boxed(|ddl, mut stop| async move {
         let converted = upgrade::definitions(&ddl, &mut stop).await;
         converted.map(|()| Outcome::Done)
     });
     change(worker, RoleId::OWNER, task).await?;
-    for table in upgrade::tables_with_outdated_indexes(&worker.catalog.load()) {
+    let mut is_whole = true;
+    for table in upgrade::tables_with_outdated_values(&worker.catalog.load()) {
         let name = table.name.clone();
         let task = boxed(|ddl, mut stop| async move {
-            let computed = upgrade::indexes(&ddl, &name, &mut stop).await;
+            let computed = upgrade::values(&ddl, &name, &mut stop).await;
             computed.map(|()| Outcome::Done)
         });
-        change(worker, table.access.owner, task).await?;
+        if let Err(failure) = change(worker, table.access.owner, task).await {
+            is_whole = false;
+            tracing::error!(
+                database = worker.database().0,
+                "could not compute the values of table \"{}\" of format 9 again: {failure}",
+                table.name
+            );
+        }
     }
-    Ok(())
+    Ok(is_whole)
 }
 
 /// Runs a schema change as `role`, in a transaction of its own.

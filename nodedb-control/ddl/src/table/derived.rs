@@ -355,6 +355,21 @@ pub(crate) async fn reindex(
     Ok(!columns.is_empty())
 }
 
+/// Returns one of `columns` that is part of a primary key, a foreign key or a partition key.
+pub(crate) fn key_among(
+    catalog: &Snapshot,
+    table: &Collection,
+    columns: &[usize],
+) -> Option<usize> {
+    let referring = table.references.iter().flat_map(|own| &own.columns);
+    let referenced = catalog
+        .references_to(table.id)
+        .flat_map(|(_, own)| &own.to_columns);
+    let own = table.key.iter().chain(table.partition_key());
+    let mut keys = own.chain(referring).chain(referenced).copied();
+    keys.find(|at| columns.contains(at))
+}
+
 /// Writes a locked table again, because these columns get other values.
 pub(crate) async fn recompute(
     ddl: &DdlContext,
@@ -362,18 +377,7 @@ pub(crate) async fn recompute(
     columns: &[usize],
     stop: &mut Stop,
 ) -> Result<()> {
-    let catalog = ddl.catalog();
-    let referring = table.references.iter().flat_map(|own| &own.columns);
-    let referenced = catalog
-        .references_to(table.id)
-        .flat_map(|(_, own)| &own.to_columns);
-    let mut keys = table
-        .key
-        .iter()
-        .chain(table.partition_key())
-        .chain(referring)
-        .chain(referenced);
-    if keys.any(|at| columns.contains(at)) {
+    if key_among(&ddl.catalog(), table, columns).is_some() {
         let what = format!(
             "changing a function that computes a key of table \"{}\"",
             table.name

@@ -338,7 +338,7 @@ pub async fn attach(
 }
 
 /// Fails with 23514 unless all rows of a locked table are within its bounds. The collection `rows` has these rows.
-async fn check_rows(
+pub(crate) async fn check_rows(
     ddl: &DdlContext,
     table: &Arc<Collection>,
     rows: nodedb_types::CollectionId,
