@@ -1,6 +1,6 @@
 //! Statements in which a shortcut of the binder could change the answer without an error.
 
-use tokio_postgres::SimpleQueryMessage;
+use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::node::{Folder, block_on, connect, open};
 
@@ -12,13 +12,16 @@ pub fn check(setup: &str, cases: &[(&str, &str)]) {
         let client = connect(&node).await;
         client.batch_execute(setup).await.expect("the setup");
         for (sql, expected) in cases {
-            let answer = match client.simple_query(sql).await {
-                Ok(messages) => Vec::from_iter(messages.iter().filter_map(row_text)).join("\n"),
-                Err(error) => error.code().expect("a SQLSTATE").code().to_owned(),
-            };
-            assert_eq!(answer, *expected, "{sql}");
+            assert_eq!(answer(&client, sql).await, *expected, "{sql}");
         }
     });
+}
+
+async fn answer(client: &Client, sql: &str) -> String {
+    match client.simple_query(sql).await {
+        Ok(messages) => Vec::from_iter(messages.iter().filter_map(row_text)).join("\n"),
+        Err(error) => error.code().expect("a SQLSTATE").code().to_owned(),
+    }
 }
 
 fn row_text(message: &SimpleQueryMessage) -> Option<String> {
@@ -158,6 +161,10 @@ fn no_part_of_a_text_query_is_ignored() {
             "SELECT id FROM t WHERE text_match(t, repeat('a', 200) || 'b*')",
             "54001",
         ),
+        (
+            "SELECT id FROM t WHERE text_match(t, repeat('a', 299) || 'b~1')",
+            "54001",
+        ),
     ];
     check(setup, &cases);
 }
@@ -183,6 +190,102 @@ fn a_statement_sees_the_settings_that_its_functions_change() {
 }
 
 #[test]
+fn a_statement_sees_the_settings_that_it_changes_without_naming_a_function() {
+    let setup = "CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql
+            AS $$ BEGIN PERFORM set_config('a.b', NEW.id::text, false); RETURN NEW; END $$;
+        CREATE TABLE noted (id int PRIMARY KEY, v text DEFAULT current_setting('a.b'));
+        CREATE TRIGGER note BEFORE INSERT ON noted FOR EACH ROW EXECUTE FUNCTION note();
+        CREATE TABLE checked (id int, v text CHECK (v = current_setting('a.b')));
+        CREATE TRIGGER note BEFORE INSERT ON checked FOR EACH ROW EXECUTE FUNCTION note();
+        CREATE FUNCTION put(text, text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN set_config($1, $2, false); END $$;
+        CREATE OPERATOR ### (leftarg = text, rightarg = text, function = put);
+        CREATE TABLE filled (a text DEFAULT put('a.b', 'default'), b text);
+        CREATE VIEW putting AS SELECT put('a.b', 'view') AS x;
+        SET a.b = 'old'";
+    let cases = [
+        (
+            "INSERT INTO noted VALUES (1) RETURNING v, current_setting('a.b')",
+            "old|1",
+        ),
+        ("INSERT INTO noted VALUES (2), (3) RETURNING v", "1\n2"),
+        ("INSERT INTO checked VALUES (4, '4'), (5, '5')", ""),
+        ("INSERT INTO checked VALUES (6, '5')", "23514"),
+        (
+            "SELECT current_setting('a.b'), 'a.b' ### 'operator', current_setting('a.b')",
+            "5|operator|operator",
+        ),
+        (
+            "INSERT INTO filled (b) VALUES (current_setting('a.b')) RETURNING *",
+            "default|default",
+        ),
+        ("SELECT x, current_setting('a.b') FROM putting", "view|view"),
+    ];
+    check(setup, &cases);
+}
+
+#[test]
+fn a_cursor_without_locks_writes_no_other_row_than_its_own() {
+    let cases = [
+        ("UPDATE t SET v = 1 WHERE id = 1", "1|11"),
+        ("DELETE FROM t WHERE id = 2", ""),
+        ("UPDATE t SET id = 30 WHERE id = 3", "40001"),
+        (
+            "BEGIN; DELETE FROM t WHERE id = 4; INSERT INTO t VALUES (4, 0); COMMIT",
+            "40001",
+        ),
+        (
+            "BEGIN; DELETE FROM t WHERE id = 5; UPDATE t SET id = 5 WHERE id = 30; COMMIT",
+            "40001",
+        ),
+    ];
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (client, other) = (connect(&node).await, connect(&node).await);
+        let setup = "CREATE TABLE t (id int PRIMARY KEY, v int);
+            INSERT INTO t SELECT generate_series(1, 5), 0";
+        client.batch_execute(setup).await.expect("the setup");
+        for (id, (change, expected)) in (1..).zip(cases) {
+            let fetch =
+                format!("BEGIN; DECLARE c CURSOR FOR SELECT id FROM t WHERE id = {id}; FETCH c");
+            assert_eq!(answer(&client, &fetch).await, id.to_string());
+            other.batch_execute(change).await.expect(change);
+            let write = "UPDATE t SET v = v + 10 WHERE CURRENT OF c RETURNING *";
+            assert_eq!(answer(&client, write).await, expected, "{change}");
+            client.batch_execute("ROLLBACK").await.expect("a rollback");
+        }
+    });
+}
+
+#[test]
+fn a_trigger_that_has_kept_dangling_edges_stays_until_they_are_gone() {
+    let setup = "CREATE TABLE v (id int PRIMARY KEY);
+        CREATE TABLE e (a int REFERENCES v ON DELETE CASCADE, b int REFERENCES v ON DELETE CASCADE, PRIMARY KEY (a, b));
+        CREATE PROPERTY GRAPH g VERTEX TABLES (v)
+            EDGE TABLES (e SOURCE KEY (a) REFERENCES v (id) DESTINATION KEY (b) REFERENCES v (id));
+        INSERT INTO v VALUES (1), (2); INSERT INTO e VALUES (1, 2);
+        CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+        CREATE TRIGGER skip BEFORE DELETE ON e FOR EACH ROW EXECUTE FUNCTION skip()";
+    let cases = [
+        ("DELETE FROM v WHERE id = 2", ""),
+        ("DROP TRIGGER skip ON e", "23503"),
+        ("DROP FUNCTION skip CASCADE", "23503"),
+        (
+            "CREATE OR REPLACE TRIGGER skip AFTER DELETE ON e FOR EACH ROW EXECUTE FUNCTION skip()",
+            "23503",
+        ),
+        (
+            "SELECT * FROM GRAPH_TABLE (g MATCH (x)-[]->(y) COLUMNS (y.id))",
+            "",
+        ),
+        ("ALTER TABLE e DISABLE TRIGGER skip", ""),
+        ("DELETE FROM e RETURNING *", "1|2"),
+        ("DROP TRIGGER skip ON e", ""),
+    ];
+    check(setup, &cases);
+}
+
+#[test]
 fn a_change_of_datum_needs_accurate_parameters() {
     let cases = [
         (
@@ -192,6 +295,18 @@ fn a_change_of_datum_needs_accurate_parameters() {
         (
             "SELECT ST_SRID(ST_Transform(ST_Point(100, 15, 4240), 24047))",
             "24047",
+        ),
+        (
+            "SELECT ST_SRID(ST_Transform(ST_Point(28, -18, 4209), 4326))",
+            "0A000",
+        ),
+        (
+            "SELECT ST_AsText(ST_Transform(ST_Point(565000, 484000, 3844), 4326), 5)",
+            "POINT(25.83555 45.85267)",
+        ),
+        (
+            "SELECT ST_AsText(ST_Transform(ST_Point(193000, 586000, 2039), 4326), 5)",
+            "POINT(34.92636 31.36553)",
         ),
     ];
     check("CREATE EXTENSION postgis", &cases);
