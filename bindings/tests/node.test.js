@@ -46,7 +46,9 @@ for (const where of ["embedded", "memory", "remote"]) {
 
     test("a role is set only where it applies to every request", async () => {
       await db.query("CREATE ROLE low");
-      await assert.rejects(db.query("SET ROLE low"), TypeError);
+      for (const sql of ["SET ROLE low", "/* a */ -- b\nSET ROLE low", "SELECT set_config('role', 'low', false)"]) {
+        await assert.rejects(db.query(sql), TypeError);
+      }
       const asLow = db.transaction(async transaction => {
         await transaction.query("SET ROLE low");
         await transaction.query("TABLE t");

@@ -224,6 +224,16 @@ class Embedded(unittest.TestCase):
                     self.assertRaisesRegex(nodedb.ProgrammingError, "must be superuser", low.execute, sql)
         self.assertEqual(sorted(os.listdir(at)), ["a.csv", "b.parquet"])
 
+    def test_a_live_query_has_the_role_of_its_connection(self) -> None:
+        self.db.execute("CREATE ROLE watcher").execute("GRANT SELECT ON t TO watcher")
+        self.db.execute("INSERT INTO t VALUES (1, 10), (2, 20)")
+        self.db.execute("ALTER TABLE t ENABLE ROW LEVEL SECURITY").execute("CREATE POLICY first ON t USING (id = 1)")
+        with nodedb.connect(self.location, autocommit=True) as db:
+            for sql, rows in [("SET ROLE watcher", [(1,)]), ("RESET ROLE", [(1,), (2,)])]:
+                db.execute(sql)
+                with db.live("LIVE SELECT id FROM t ORDER BY id") as live:
+                    self.assertEqual(next(live).rows, rows)
+
     def test_live_queries(self):
         self.db.execute("INSERT INTO t VALUES (1, 10), (2, 20)")
         with self.db.live("LIVE SELECT id, n FROM t WHERE n < %s ORDER BY n", [100]) as live:

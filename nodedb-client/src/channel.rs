@@ -7,7 +7,8 @@ use nodedb_types::wire::Request;
 use nodedb_types::{Failure, Result, SqlState, Value};
 use tokio::sync::Mutex;
 
-use crate::connection::Connection;
+use crate::connection::role::Role;
+use crate::connection::{Connection, lock};
 use crate::servers::Servers;
 use crate::{Query, Rows};
 
@@ -18,6 +19,8 @@ pub struct Channel {
     pub(crate) connection: Connection,
     /// For a client of a cluster or with a token function: its servers, and the connection that has replaced the first one.
     reconnect: Option<(Arc<Servers>, Mutex<Option<Connection>>)>,
+    /// A copy of that replacement, which can be read without waiting for a reconnect.
+    replacement: std::sync::Mutex<Option<Connection>>,
 }
 
 impl Channel {
@@ -26,7 +29,14 @@ impl Channel {
         Channel {
             connection,
             reconnect: servers.map(|servers| (servers, Mutex::default())),
+            replacement: std::sync::Mutex::default(),
         }
+    }
+
+    /// The role that the latest session has taken.
+    pub(crate) fn role(&self) -> Option<Role> {
+        let replacement = lock(&self.replacement);
+        replacement.as_ref().unwrap_or(&self.connection).role()
     }
 
     /// Returns the connection for the next request, and reconnects if needed. It does not reconnect until a request has
@@ -45,7 +55,9 @@ impl Channel {
         Ok(Cow::Owned(if is_usable {
             last
         } else {
-            newest.insert(Box::pin(servers.open()).await?).clone()
+            let new = Box::pin(servers.open()).await?;
+            *lock(&self.replacement) = Some(new.clone());
+            newest.insert(new).clone()
         }))
     }
 

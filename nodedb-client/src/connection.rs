@@ -3,6 +3,7 @@
 //! Requests are numbered and pipelined. Responses arrive in request order, so an unread response blocks those behind it
 //! once its small buffer is full.
 
+pub(crate) mod role;
 pub(crate) mod rows;
 
 use std::collections::HashMap;
@@ -19,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::task::AbortHandle;
 
+use self::role::Role;
 use self::rows::Rows;
 use crate::target::{Input, Output, Target};
 
@@ -51,6 +53,8 @@ struct Shared {
     tasks: Mutex<Vec<AbortHandle>>,
     /// The token with which it has logged in.
     token: String,
+    /// `None` while the session has the role with which it began.
+    role: Mutex<Option<Role>>,
 }
 
 impl Shared {
@@ -75,7 +79,7 @@ fn broken(what: impl std::fmt::Display) -> Failure {
 }
 
 /// A poisoned lock means that a thread panicked while it held plain data; that data is still good.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -131,7 +135,8 @@ impl Connection {
         } else {
             ""
         };
-        let agent = concat!("nodedb-client/", env!("CARGO_PKG_VERSION")).to_owned() + mark;
+        let agent =
+            concat!("nodedb-client/", env!("CARGO_PKG_VERSION"), " roles").to_owned() + mark;
         let hello = Hello {
             version: wire::VERSION,
             agent,
@@ -165,6 +170,7 @@ impl Connection {
             is_expired: AtomicBool::new(false),
             tasks: Mutex::default(),
             token: login.pass,
+            role: Mutex::default(),
         });
         let (outbox, frames) = mpsc::channel(OUTBOX_MAX);
         let writing = tokio::spawn(write_frames(write, frames));
@@ -187,6 +193,23 @@ impl Connection {
 
     pub(crate) fn has_ended(&self) -> bool {
         lock(&self.shared.ended).is_some()
+    }
+
+    /// The role that the session has taken by the requests that have been answered.
+    pub(crate) fn role(&self) -> Option<Role> {
+        lock(&self.shared.role).clone()
+    }
+
+    /// Gives this session the role of another one.
+    pub(crate) async fn take_role(&self, role: Option<&Role>) -> Result<()> {
+        let Some(role) = role else {
+            return Ok(());
+        };
+        for setting in role.settings() {
+            let set = "SELECT pg_catalog.set_config($1, $2, false)";
+            self.send_sql(set, &setting).await?.finish().await?;
+        }
+        Ok(())
     }
 
     /// Closes the connection at once, whatever is under way on it.
@@ -333,6 +356,13 @@ async fn read_answers(mut read: BufReader<Input>, shared: Arc<Shared>) {
             break wire::Reader::new(&payload)
                 .failure()
                 .unwrap_or_else(|failure| failure);
+        }
+        if header.kind == Kind::Login {
+            match Role::decode(&payload) {
+                Ok(role) => *lock(&shared.role) = role,
+                Err(failure) => break failure,
+            }
+            continue;
         }
         if header.kind == Kind::Failed
             && wire::Reader::new(&payload)

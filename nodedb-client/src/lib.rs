@@ -204,24 +204,24 @@ impl Client {
     /// or a deadlock (40P01), the whole transaction runs again, up to ten times. So `work` should change nothing outside of
     /// the transaction.
     ///
-    /// The transaction has its own connection. Other requests of this client are not part of it.
+    /// The transaction has its own connection, with this client's current role. Other requests of this client are not part of it.
     pub async fn transaction<T, W: Future<Output = Result<T>>>(
         &self,
         work: impl Fn(Arc<Transaction>) -> W,
     ) -> Result<T> {
-        transaction::run(&self.spares, work).await
+        transaction::run(&self.spares, self.role().as_ref(), work).await
     }
 
     /// Begins a transaction that ends with [`Transaction::commit`] or [`Transaction::rollback`], or is rolled back when it
     /// is dropped. It is not retried after a failure.
     pub async fn begin(&self) -> Result<Transaction> {
-        Transaction::begin(&self.spares).await
+        Transaction::begin(&self.spares, self.role().as_ref()).await
     }
 
     /// Starts a `LIVE SELECT`, which returns the rows of a query and then their changes. The live query has its own
-    /// connection, so this client's session settings do not apply to it.
+    /// connection. That takes this client's current role, but none of its other session settings.
     pub async fn live(&self, text: &str, params: &[Value]) -> Result<Live> {
-        Live::start(&self.spares.servers, text, params).await
+        Live::start(&self.spares.servers, self.role(), text, params).await
     }
 
     /// Opens another session as the same user. It uses `database`, or the database of this client's URL if that is `None`.
@@ -229,6 +229,17 @@ impl Client {
     /// unknown database.
     pub async fn connect_again(&self, database: Option<&str>) -> Result<Client> {
         Client::open(Arc::new(self.spares.servers.in_database(database))).await
+    }
+
+    /// Opens another session like [`Client::connect_again`], with the role that this client's session has at the time of the
+    /// call, for example after `SET ROLE`.
+    pub fn connect_in_role(&self) -> impl Future<Output = Result<Client>> + use<> {
+        let (client, role) = (self.clone(), self.role());
+        async move {
+            let other = client.connect_again(None).await?;
+            other.connection.take_role(role.as_ref()).await?;
+            Ok(other)
+        }
     }
 
     /// Returns the `host:port` of the server that this client most recently connected to.

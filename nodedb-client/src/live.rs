@@ -6,6 +6,7 @@ use std::sync::Arc;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use crate::connection::Connection;
+use crate::connection::role::Role;
 use crate::servers::Servers;
 use crate::{Row, Rows};
 
@@ -47,6 +48,7 @@ pub struct Live {
 /// What a client with a token function needs to start a live query again.
 struct Renewal {
     servers: Arc<Servers>,
+    role: Option<Role>,
     text: String,
     params: Vec<Value>,
     /// The rows that the caller has.
@@ -66,10 +68,12 @@ fn malformed() -> Failure {
 impl Live {
     pub(crate) async fn start(
         servers: &Arc<Servers>,
+        role: Option<Role>,
         text: &str,
         params: &[Value],
     ) -> Result<Live> {
         let connection = servers.open().await?;
+        connection.take_role(role.as_ref()).await?;
         let mut rows = connection.send_sql(text, params).await?;
         let columns = rows.columns().await?;
         Ok(Live {
@@ -79,6 +83,7 @@ impl Live {
             partial: Vec::new(),
             renewal: servers.tokens.is_some().then(|| Renewal {
                 servers: servers.clone(),
+                role,
                 text: text.to_owned(),
                 params: params.to_vec(),
                 ids: BTreeSet::new(),
@@ -100,7 +105,8 @@ impl Live {
     pub async fn next(&mut self) -> Result<Vec<Change>> {
         loop {
             if let Some(old) = self.renewal.as_ref().filter(|own| own.is_due) {
-                let mut new = Box::pin(Live::start(&old.servers, &old.text, &old.params)).await?;
+                let start = Live::start(&old.servers, old.role.clone(), &old.text, &old.params);
+                let mut new = Box::pin(start).await?;
                 new.partial
                     .extend(old.ids.iter().map(|id| Change::Leave { id: *id }));
                 new.renewal = self.renewal.take().map(|own| Renewal {

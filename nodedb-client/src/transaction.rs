@@ -14,6 +14,7 @@ use nodedb_types::{Result, SqlState};
 
 use crate::channel::Channel;
 use crate::connection::Connection;
+use crate::connection::role::Role;
 use crate::servers::Servers;
 
 /// Connections that are kept for later transactions.
@@ -79,7 +80,7 @@ impl Deref for Transaction {
 }
 
 impl Transaction {
-    pub(crate) async fn begin(spares: &Arc<Spares>) -> Result<Transaction> {
+    pub(crate) async fn begin(spares: &Arc<Spares>, role: Option<&Role>) -> Result<Transaction> {
         loop {
             let spare = spares.idle().pop();
             let is_new = spare.is_none();
@@ -93,7 +94,12 @@ impl Transaction {
                 spares: spares.clone(),
                 is_over: AtomicBool::new(false),
             };
-            match transaction.ask(&Request::Begin).await {
+            let begun = async {
+                transaction.channel.connection.take_role(role).await?;
+                transaction.ask(&Request::Begin).await
+            };
+            let begun = begun.await;
+            match begun {
                 Ok(()) => return Ok(transaction),
                 Err(failure) if is_new => return Err(failure),
                 // The server may have closed it meanwhile.
@@ -159,11 +165,12 @@ impl Drop for Transaction {
 /// Runs `work` in a transaction with retries. See [`crate::Client::transaction`].
 pub(crate) async fn run<T, W: Future<Output = Result<T>>>(
     spares: &Arc<Spares>,
+    role: Option<&Role>,
     work: impl Fn(Arc<Transaction>) -> W,
 ) -> Result<T> {
     let mut runs = 0;
     loop {
-        let transaction = Arc::new(Transaction::begin(spares).await?);
+        let transaction = Arc::new(Transaction::begin(spares, role).await?);
         let done = work(transaction.clone()).await;
         let end = match done {
             Ok(_) => Request::Commit,

@@ -203,13 +203,13 @@ impl Connection {
         Ok(answer)
     }
 
-    /// Starts a request in a session of its own.
+    /// Starts a request in a session of its own, which has the current role of this one.
     pub fn send_aside(&self, request: Request) -> Result<Arc<Answer>> {
-        let client = self.client.clone();
+        let connecting = self.client.connect_in_role();
         let mut open = lock(&self.open);
         Ok(
             self.spawn(open.as_mut().ok_or_else(closed)?, async move |answer| {
-                let session = Session(in_time(client.connect_again(None)).await?);
+                let session = Session(in_time(connecting).await?);
                 answer.fill(session.0.request(&request).await?).await
             }),
         )

@@ -10,7 +10,8 @@ const SPARES_MAX = 4;
 /** How often a transaction runs before a conflict is reported. */
 const RUNS_MAX = 10;
 const CONFLICTS = ["40001", "40P01"];
-const SETS_ROLE = /^\s*set\s+(session\s+)?(role|session\s+authorization)\b/i;
+const SETS_ROLE = /^(\s|--.*\n|\/\*([^*]|\*(?!\/))*\*\/)*set\s+(session\s+)?(role|session[\s_]+authorization)\b/i;
+const CONFIGURES_ROLE = /\bset_config\s*\(\s*'(role|session_authorization)'\s*,[^,]*,\s*false\s*\)/i;
 
 /** The name of the method by which a host uses a connection. */
 const ATTACH = Symbol("attach");
@@ -96,8 +97,10 @@ class Connection extends Requests {
   }
 
   async query(sql, params, options) {
-    // Transactions, streams and live queries have sessions of their own, which would keep all rights.
-    if (SETS_ROLE.test(sql)) throw new TypeError("SET ROLE would not apply to all requests: use it in transaction()");
+    // Transactions and streams have sessions of their own, which would keep all rights.
+    if (SETS_ROLE.test(sql) || CONFIGURES_ROLE.test(sql)) {
+      throw new TypeError("SET ROLE would not apply to all requests: use it in transaction()");
+    }
     return super.query(sql, params, options);
   }
 

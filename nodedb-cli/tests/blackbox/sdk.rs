@@ -433,3 +433,33 @@ async fn a_live_query_follows_the_labels_of_its_constants() {
         matches!(&update[..], [Change::Change { row, .. }] if row.values()[0] == "glad".into())
     );
 }
+
+#[tokio::test]
+async fn live_queries_and_transactions_have_the_role_of_their_client() {
+    let folder = Folder::new("sdk-role");
+    let statements = [
+        "CREATE TABLE notes AS SELECT n AS id FROM generate_series(1, 3) n",
+        "CREATE ROLE reader",
+        "GRANT SELECT ON notes TO reader",
+        "ALTER TABLE notes ENABLE ROW LEVEL SECURITY",
+        "CREATE POLICY one ON notes USING (id = 1)",
+    ];
+    let (_server, client) = start(&folder, &statements).await;
+    for (change, visible) in [
+        ("SET ROLE reader", 1),
+        ("RESET ROLE", 3),
+        ("SELECT set_config('role', 'reader', false)", 1),
+        ("DISCARD ALL", 3),
+        ("SET SESSION AUTHORIZATION reader", 1),
+        ("RESET SESSION AUTHORIZATION", 3),
+    ] {
+        client.execute(change, &[]).await.unwrap();
+        let mut live = client.live("LIVE SELECT id FROM notes", &[]).await.unwrap();
+        let watched = live.next().await.unwrap().len() as u64;
+        let read = client.transaction(|own| async move { own.execute("TABLE notes", &[]).await });
+        let read = read.await.unwrap();
+        let other = client.connect_in_role().await.unwrap();
+        let aside = other.execute("TABLE notes", &[]).await.unwrap();
+        assert_eq!([watched, read, aside], [visible; 3], "{change}");
+    }
+}

@@ -10,6 +10,7 @@ mod copy;
 mod decode;
 mod live;
 mod mcp;
+mod role;
 mod route;
 mod schema;
 mod statement;
@@ -33,6 +34,7 @@ use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::node::activity::{Origin, Protocol, Via};
+use nodedb_transaction::node::cancel::after_shield;
 use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::node::{Counters, Worker};
 use nodedb_transaction::shutdown::{self, FAREWELL};
@@ -92,6 +94,7 @@ struct LoggedIn {
     principal: Principal,
     database: Option<String>,
     is_exclusive: bool,
+    wants_roles: bool,
 }
 
 /// Moves a client that has logged in on the listener to another worker.
@@ -119,6 +122,7 @@ async fn converse(
         certified,
         admission,
         is_exclusive: logged_in.as_ref().is_some_and(|own| own.is_exclusive),
+        wants_roles: logged_in.as_ref().is_some_and(|own| own.wants_roles),
         expected: schema::Expected::default(),
         buffers: worker.node.shared().buffers.clone(),
     };
@@ -159,6 +163,7 @@ async fn converse(
                 principal,
                 database: connection.database,
                 is_exclusive: connection.is_exclusive,
+                wants_roles: connection.wants_roles,
             };
             let unread = Bytes::copy_from_slice(read.buffer());
             let mut stream = read.into_inner().unsplit(connection.write.into_inner());
@@ -243,6 +248,8 @@ struct Connection {
     admission: Admission,
     /// The client does not share its session.
     is_exclusive: bool,
+    /// The client wants to know when the role of its session changes.
+    wants_roles: bool,
     expected: schema::Expected,
     /// The one that the client has asked for.
     database: Option<String>,
@@ -277,9 +284,10 @@ impl Connection {
                 read_requests(read, &requests, &seen, &sign, &buffers, &delegate, worker).await;
             // The client is gone or cannot be followed: nobody waits for what runs.
             sign.raise();
-            end
+            after_shield(std::future::ready(end)).await
         };
         let serving = async {
+            let mut role = role::Reported::new(&session);
             loop {
                 let next = match session.idle_limit() {
                     None => ahead.recv().await,
@@ -311,15 +319,16 @@ impl Connection {
                 if !session.notices().is_empty() {
                     Box::pin(self.send_notices(number, &session)).await?;
                 }
+                // A client that has read enough rows goes on with its transaction.
+                if let Err(Failed { was_read, .. }) = &outcome
+                    && !(*was_read && cancelled.was_stopped.get())
+                {
+                    session.fail();
+                }
+                self.report_role(&mut role, &session).await?;
                 match outcome {
                     Ok(done) => self.send(number, Kind::Done, &done.encode()).await?,
-                    Err(Failed { failure, was_read }) => {
-                        // A client that has read enough rows goes on with its transaction.
-                        if !(was_read && cancelled.was_stopped.get()) {
-                            session.fail();
-                        }
-                        self.fail(number, &failure).await?;
-                    }
+                    Err(Failed { failure, .. }) => self.fail(number, &failure).await?,
                 }
                 cancelled.running.set(0);
                 if ahead.is_empty() {
@@ -425,6 +434,7 @@ impl Connection {
             database: None,
         };
         self.is_exclusive = hello.agent.ends_with(" exclusive");
+        self.wants_roles = hello.agent.split(' ').any(|word| word == "roles");
         self.database = hello.database;
         self.send(0, Kind::Hello, &reply.encode()).await?;
         Ok(self.write.flush().await?)
@@ -667,10 +677,13 @@ async fn prepare(
         (request, collection) => {
             let bytes = statement::tree_bytes(&request, items, collection.as_deref())?;
             tree.resize(bytes)?;
-            let catalog = session.catalog();
+            let (catalog, most) = (
+                session.catalog(),
+                budget::limit(session, Limit::RowsReturned),
+            );
             let build = move || match (request, collection) {
                 (Request::Fetch(fetch), _) => {
-                    statement::fetch(*fetch, &|name| lookup(&catalog, name)).map(Some)
+                    statement::fetch(*fetch, most, &|name| lookup(&catalog, name)).map(Some)
                 }
                 (request, Some(collection)) => statement::native(request, &collection),
                 (_, None) => Ok(None),
