@@ -215,6 +215,23 @@ test("the last row id of every kind of table", () => {
     assert.equal(db.prepare("INSERT INTO p VALUES (?) ON CONFLICT (id) DO UPDATE SET id = 3").run(changed).lastInsertRowid, 3);
 });
 
+test("the last row id is right under a policy, and throws if the role may not read it", () => {
+  using db = new Database();
+  db.exec(`CREATE TABLE notes (id INT PRIMARY KEY); CREATE TABLE inbox (id INT PRIMARY KEY); CREATE ROLE author;
+    GRANT SELECT, INSERT ON notes TO author; GRANT INSERT ON inbox TO author; ALTER TABLE notes ENABLE ROW LEVEL SECURITY;
+    CREATE POLICY low ON notes USING (id < 10) WITH CHECK (id < 20); SET ROLE author`);
+  const insert = (table, id) => db.prepare(`INSERT INTO ${table} VALUES (?)`).run(id);
+  assert.equal(insert("notes", 7).lastInsertRowid, 7);
+  for (const table of ["notes", "inbox"]) {
+    const outcome = insert(table, 15);
+    assert.equal(outcome.changes, 1);
+    assert.throws(() => outcome.lastInsertRowid, { code: "SQLITE_AUTH" }, table);
+  }
+  assert.throws(() => insert("notes", 25), { code: "SQLITE_AUTH" });
+  db.exec("RESET ROLE");
+  assert.deepEqual(db.prepare("SELECT id FROM notes UNION ALL SELECT id FROM inbox ORDER BY id").pluck().all(), [7, 15, 15]);
+});
+
 test("a query that is left early is cancelled, and its transaction goes on", () => {
   using db = new Database();
   db.exec(`CREATE TABLE t (id INT PRIMARY KEY);

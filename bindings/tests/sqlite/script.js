@@ -54,6 +54,15 @@ function common(db, show) {
   all("SELECT ? AS a, ? AS b, ? AS c, ? AS d, ? AS e", 1, 0.1, "1", null, Uint8Array.of(1));
   all("SELECT ? * ? AS a, substr(?, ?, ?) AS b, ? AS c", 100000, 100000.5, "abcdef", 2, 3, 4);
   all("SELECT ? * ? AS a, ? - 1 AS b", 100000, 100000, 0.25);
+  for (const quotient of [
+    "? / 2", "7 / ?", "7 / -?", "-? / 2", "? * 5 / 2", "? * -5 / 2", "(? + 2) / 2", "7 / (1 + ?)", "coalesce(?, 1) / 2", "7 / abs(?)",
+    "? * length('abc') / 2", "CASE WHEN 1 = 1 THEN ? ELSE 0 END / 2", "? + 7 / 2", "7 / 2 * ?", "CAST(? AS INTEGER) / 2", "? % 2 / 2",
+    "round(10 / ?, 2)", "substr('abcdef', ? / 2)", "length(substr('abcdef', 1, ?)) / 2", "1.5 = ? / 2", "(SELECT ?) / 2",
+  ]) {
+    for (const value of [3, 3n]) all(`SELECT ${quotient} AS a`, value);
+  }
+  all("SELECT ? / ? AS a", 3, 2);
+  all("SELECT id / :n AS a, substr(name, :n) AS b FROM people WHERE name <> :other GROUP BY id, id / :n ORDER BY id", { n: 2, other: 5 });
   all(`SELECT '?' AS "?", ':a' AS "@b""?", /* ? */ ? AS c -- :d`, 1);
   all("SELECT CASE ? WHEN ? THEN ? ELSE ? END AS a, ? BETWEEN ? AND ? AS b", 1, 2, "x", "y", 2, 1, 3);
   all("SELECT concat(?, ?, ?, ?) AS a, ? AS b", "a", null, 3n, "c", 4);

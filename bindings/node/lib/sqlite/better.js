@@ -155,7 +155,7 @@ class Statement {
   run(...given) {
     const [engine, values] = this.#begin(given, false);
     translated(() => engine.run(this.#text, values));
-    return { changes: this.#text.isWrite ? engine.changes : 0, lastInsertRowid: this.#integer(engine.lastRowId) };
+    return engine.outcome(this.#text.isWrite ? engine.changes : 0, digits => this.#integer(digits), translated);
   }
 
   get(...given) {

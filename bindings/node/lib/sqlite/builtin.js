@@ -147,7 +147,7 @@ class StatementSync {
     // The statement has taken effect, so a large key must not fail it.
     const integer = digits =>
       this.#flags.readBigInts || !Number.isSafeInteger(Number(digits)) ? BigInt(digits) : Number(digits);
-    return { changes: integer(this.#engine.changes), lastInsertRowid: integer(this.#engine.lastRowId) };
+    return this.#engine.outcome(integer(this.#engine.changes), integer, translated);
   }
 
   get(...given) {

@@ -16,7 +16,7 @@ const { Cursor } = require("./cursor.js");
 const { unsupported } = require("./errors.js");
 const { fit, undetermined } = require("./fit.js");
 const { pragma } = require("./pragma.js");
-const { asLiteral, asType, asWide, fixedTypes, signatureOf, typesOf } = require("./values.js");
+const { asLiteral, asType, asWide, fixedTypes, inDivision, signatureOf, typesOf } = require("./values.js");
 
 /** The statements, and the tables, of which the engine remembers what the server has said. */
 const REMEMBERED_MAX = 1000;
@@ -32,8 +32,7 @@ const SQLITE_BEGIN = /^begin(?: (deferred|immediate|exclusive))?(?: transaction)
 
 const INTEGER_KEY = `SELECT pg_catalog.quote_ident(a.attname)
   FROM pg_catalog.pg_constraint c JOIN pg_catalog.pg_attribute a ON a.attrelid = c.conrelid AND a.attnum = c.conkey[1]
-  WHERE c.conrelid = pg_catalog.to_regclass($1) AND c.contype = 'p' AND cardinality(c.conkey) = 1 AND a.atttypid IN (20, 21, 23)
-    AND pg_catalog.has_column_privilege(c.conrelid, a.attnum, 'SELECT') AND NOT pg_catalog.row_security_active(c.conrelid)`;
+  WHERE c.conrelid = pg_catalog.to_regclass($1) AND c.contype = 'p' AND cardinality(c.conkey) = 1 AND a.atttypid IN (20, 21, 23)`;
 
 const NO_ROWS = { columns: [], next() {}, all: () => [], close() {} };
 
@@ -55,7 +54,9 @@ class Engine {
   /** The rows that the last INSERT, UPDATE or DELETE has changed. */
   changes = 0;
   /** The digits of the integer key of the last inserted row. It is "0" if that row has no such key. */
-  lastRowId = "0";
+  #lastRowId = "0";
+  /** Whether the last statement has inserted a row whose key the role may not read. */
+  #isRowIdHidden = false;
   #handle;
   /** The cursor whose request has not ended. */
   #running;
@@ -261,6 +262,7 @@ class Engine {
 
   /** Starts a statement, with one value for each of its `names`. Returns a cursor. Only a read-only query may still run. */
   open(text, values = []) {
+    this.#isRowIdHidden = false;
     if (text.verb === "live" || text.verb === "pragma") {
       this.prepare(text);
       const query = pragma(text).perform(this);
@@ -316,7 +318,7 @@ class Engine {
   /** Starts a statement with `suffix` after it, and with the first encoding of the values that fits. */
   #bound(text, all, suffix = "") {
     if (text.indexes.length === 0) return this.#guarded(text.sql + suffix, []);
-    const values = text.indexes.map(index => all[index] ?? null);
+    const values = text.indexes.map((index, at) => (text.divided.has(at) ? inDivision(all[index]) : all[index]) ?? null);
     const { types, fits } = this.#describe(text);
     // The server would store its hexadecimal form.
     if (values.some((value, at) => value instanceof Uint8Array && TEXT_TYPES.includes(types[at]) && text.isAssigned(at))) {
@@ -348,10 +350,11 @@ class Engine {
     }
   }
 
-  /** Runs a statement to its end, and notes what it has changed. */
-  #change(text, values, mayRetry = true) {
+  /** Runs a statement to its end, and notes what it has changed. With `isHidden`, an insert does not ask for its key. */
+  #change(text, values, { mayRetry = true, isHidden = false } = {}) {
     const insertion = text.insertion();
-    const key = insertion && remember(this.#keys, insertion.table, () => this.query(INTEGER_KEY, insertion.table)[0]?.[0]);
+    const findKey = () => this.query(INTEGER_KEY, insertion.table)[0]?.[0];
+    const key = insertion && !isHidden ? remember(this.#keys, insertion.table, findKey) : undefined;
     const returned = insertion?.canUpdate ? `CASE WHEN xmax = 0 THEN ${key} END` : key;
     let cursor, rows;
     try {
@@ -361,19 +364,38 @@ class Engine {
       if (text.isWrite) this.changes = 0;
       // Another session may have renamed the key, or may yet create the table.
       if (error.code === "42703" || error.code === "42P01") this.#keys.clear();
-      if (key && mayRetry && error.code === "42703" && !error.context) return this.#change(text, values, false);
+      if (key && mayRetry && error.code === "42703" && !error.context) return this.#change(text, values, { mayRetry: false });
+      // A privilege or a policy may allow the insert, but not reading its key.
+      if (key && error.code === "42501" && !error.context) return this.#change(text, values, { isHidden: true });
       throw error;
     }
     if (text.isWrite) this.changes = cursor.count;
     if (key) {
-      const last = rows.map(row => row.pop()).findLast(id => id !== null) ?? this.lastRowId;
-      this.lastRowId = /^-?\d+$/.test(last) ? last : "0";
+      const last = rows.map(row => row.pop()).findLast(id => id !== null) ?? this.#lastRowId;
+      this.#lastRowId = /^-?\d+$/.test(last) ? last : "0";
     } else if (insertion && cursor.count > 0) {
-      this.lastRowId = "0";
+      [this.#lastRowId, this.#isRowIdHidden] = ["0", isHidden];
     }
     const left = (key && !text.hasReturning ? [] : rows).values();
     const columns = key ? cursor.columns.slice(0, -1) : cursor.columns;
     return { columns, next: () => left.next().value, all: () => [...left], close() {} };
+  }
+
+  /**
+   * The result of `run`. `integer` converts digits, and `translated` errors. The statement has taken effect, so a hidden row id
+   * throws only when it is read.
+   */
+  outcome(changes, integer, translated) {
+    if (!this.#isRowIdHidden) return { changes, lastInsertRowid: integer(this.#lastRowId) };
+    const message = "the row was inserted, but the current role may not read its key";
+    return {
+      changes,
+      get lastInsertRowid() {
+        return translated(() => {
+          throw new DatabaseError({ code: "42501", message });
+        });
+      },
+    };
   }
 
   /** Runs a statement to its end, and discards its rows. */

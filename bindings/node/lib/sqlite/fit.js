@@ -40,7 +40,7 @@ function fit({ choices, fixed, groups, check }) {
   /** Returns the groups that are left without types. */
   const settle = some => {
     if (some.length === 0 || accept(some.flat(), 0)) return [];
-    if (some.length === 1) return accept(some[0], 1) ? [] : some;
+    if (some.length === 1) return [1, 2, 3].some(rank => accept(some[0], rank)) ? [] : some;
     const half = some.length >> 1;
     return [...settle(some.slice(0, half)), ...settle(some.slice(half))];
   };

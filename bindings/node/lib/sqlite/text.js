@@ -118,12 +118,43 @@ function isPlaceholder(token, before, after) {
   return !followsOperand || (token.text[0] === "?" && isLast);
 }
 
+/** Returns the positions of the tokens in the operands of all divisions. */
+function divided(all) {
+  const found = new Set();
+  const nesting = ({ text, word, isLabel }) =>
+    "([".includes(text) || (word === "case" && !isLabel) ? 1 : ")]".includes(text) || (word === "end" && !isLabel) ? -1 : 0;
+  const isSign = at => "+-".includes(all[at].text);
+  /** `step` is -1 for the dividend, which is the whole product before the slash, and 1 for the divisor. */
+  const walk = (from, step) => {
+    const joiners = step < 0 ? ["*", "/", "%", "::", "."] : ["::", "."];
+    for (let [at, depth, needsOperand] = [from + step, 0, true]; all[at]; at += step) {
+      const { text, kind, word } = all[at];
+      const change = nesting(all[at]) * step;
+      if (depth === 0) {
+        if (change < 0) return;
+        const isJoiner = joiners.includes(text);
+        const isUnary = isSign(at) && (step > 0 ? needsOperand : joiners.includes(all[at - 1]?.text));
+        // The name of a function, or its arguments.
+        const isCall = step > 0 ? change > 0 : kind === "word" && all[at + 1].text === "(" && !BEFORE_OPERAND.has(word);
+        const isOperand = needsOperand && (kind !== "symbol" || change > 0);
+        if (!isJoiner && !isUnary && !isCall && !isOperand) return;
+        needsOperand = isJoiner || (isUnary && step > 0);
+      }
+      depth += change;
+      found.add(at);
+    }
+  };
+  for (const [at, { text }] of all.entries()) if (text === "/") for (const step of [-1, 1]) walk(at, step);
+  return found;
+}
+
 /** Finds the placeholders. `names` has one entry for each value, which is undefined for `?`. A name that recurs is one value. */
 function placeholders(all) {
   const [names, uses] = [[], []];
   if (definesRoutine(all) || all[0].word === "prepare") return { names, uses };
   /** The token before each open parenthesis. */
   const openers = [];
+  const inDivision = divided(all);
   let before;
   for (const [at, token] of all.entries()) {
     if (token.text === "(") openers[token.depth] = all[at - 1];
@@ -144,7 +175,10 @@ function placeholders(all) {
     const list = opener?.word === "in" ? opener : undefined;
     const isAssigned =
       token.depth === 0 ? before?.text === "=" : token.depth === 1 && (opener?.word === "values" || opener?.text === ",");
-    uses.push({ start: token.start, end: token.end, index, isTested: Boolean(isTested), list, isAssigned });
+    // A value that is only compared does not decide the type of a quotient.
+    const isCompared = isTested || list || ("=<>".includes(before?.text) && !"+-*/%::".includes(all[at + 1]?.text));
+    const isDivided = inDivision.has(at) && !isCompared;
+    uses.push({ start: token.start, end: token.end, index, isTested: Boolean(isTested), list, isAssigned, isDivided });
     before = token;
   }
   return { names: [...names], uses };
@@ -188,10 +222,15 @@ class StatementText {
     this.returnsRows = this.isWrite ? this.hasReturning : this.isQuery || !isSilent;
     /** The index of the value for each parameter of the server, which cannot have a parameter that is not used. */
     this.indexes = [];
+    /** The positions of the server's parameters that are part of a dividend or a divisor. */
+    this.divided = new Set();
     const numbers = new Map();
     for (const use of this.#uses) {
-      use.number = (!use.isTested && numbers.get(use.index)) || this.indexes.push(use.index);
-      if (!use.isTested) numbers.set(use.index, use.number);
+      // A value can have another type in a division than in its other places.
+      const key = `${use.index} ${use.isDivided}`;
+      use.number = (!use.isTested && numbers.get(key)) || this.indexes.push(use.index);
+      if (!use.isTested) numbers.set(key, use.number);
+      if (use.isDivided && (this.isQuery || this.isWrite)) this.divided.add(use.number - 1);
     }
     /** The statement for the server. */
     this.sql = this.withTexts([]);

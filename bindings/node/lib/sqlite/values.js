@@ -17,9 +17,19 @@ function snapshot(value) {
   return ArrayBuffer.isView(value) ? bytesOf(value).slice() : value;
 }
 
+/** A whole number in a division. SQLite binds every number as a float, so its quotient keeps the fraction. */
+class Float {
+  constructor(number) {
+    this.number = number;
+  }
+}
+
+const inDivision = value => (typeof value === "number" && isInteger(value) ? new Float(value) : value);
+
 /** Integers are first 64 bits wide, as they are in SQLite. */
 function asWide(value, inferred) {
-  return isInteger(value) && !takesText(inferred) ? cValue(String(value), "int8") : asLiteral(value, inferred);
+  const isWide = typeof value === "bigint" ? inferred !== "boolean" : isInteger(value) && !takesText(inferred);
+  return isWide ? cValue(String(value), "int8") : asLiteral(value, inferred);
 }
 
 /** In such a place a number is read as that type. So 1 is true, and 0.1 equals the `real` 0.1. */
@@ -27,12 +37,14 @@ const takesText = inferred => inferred === "boolean" || FRACTIONS.includes(infer
 
 function asLiteral(value, inferred) {
   if (takesText(inferred)) return asText(value);
+  if (value instanceof Float) return cValue(value.number);
   // As text, its backslashes would be read as escapes.
   if (inferred === "bytea" && typeof value === "string") return cValue(Buffer.from(value));
   return cValue(ArrayBuffer.isView(value) ? bytesOf(value) : isInteger(value) ? BigInt(value) : value);
 }
 
 function asText(value) {
+  if (value instanceof Float) return asText(value.number);
   if (value === null || value instanceof Uint8Array) return cValue(value);
   return cValue(textForm(typeof value === "boolean" ? Number(value) : value));
 }
@@ -40,6 +52,7 @@ function asText(value) {
 /** The types that a value can have, the best first. Without any, it takes the type of its place. */
 function typesOf(value, inferred) {
   if (takesText(inferred)) return [];
+  if (value instanceof Float) return ["float8", "numeric", ...typesOf(value.number, inferred)];
   if (isInteger(value)) return value >= -(2 ** 31) && value < 2 ** 31 ? ["int8", "int4"] : ["int8"];
   if (ArrayBuffer.isView(value) || (inferred === "bytea" && typeof value === "string")) return ["bytea"];
   return { number: ["float8"], boolean: ["boolean"] }[typeof value] ?? [];
@@ -48,12 +61,14 @@ function typesOf(value, inferred) {
 /** Encodes a value as one of its `typesOf`, or else as text. */
 function asType(value, inferred, type) {
   if (type === undefined || type === "text") return asText(value);
+  if (value instanceof Float) return cValue(String(value.number), type);
   return type === "int8" ? asWide(value, inferred) : asLiteral(value, inferred);
 }
 
 /** "text" for each string that must keep that type. Beside a number, as in `coalesce(?, ?)`, "007" would be read as 7. */
 function fixedTypes(values, inferred) {
-  const hasNumber = values.some((value, at) => ["number", "bigint"].includes(typeof value) && inferred[at] === "text");
+  const isNumber = value => ["number", "bigint"].includes(typeof value) || value instanceof Float;
+  const hasNumber = values.some((value, at) => isNumber(value) && inferred[at] === "text");
   return values.map((value, at) => (hasNumber && typeof value === "string" && inferred[at] === "text" ? "text" : undefined));
 }
 
@@ -82,4 +97,4 @@ function rowDecoder(columns, { integer, blob }) {
   return row => decoders.map((decode, at) => (row[at] === null ? null : decode(row[at])));
 }
 
-module.exports = { asLiteral, asType, asWide, fixedTypes, literalOf, rowDecoder, signatureOf, snapshot, typesOf };
+module.exports = { asLiteral, asType, asWide, fixedTypes, inDivision, literalOf, rowDecoder, signatureOf, snapshot, typesOf };
