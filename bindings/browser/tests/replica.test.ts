@@ -62,6 +62,19 @@ const vote = (page: Page, times = 1) =>
     while (times--) await tasks.increment({ id: 1 }, { votes: 1 });
   }, times);
 
+test("the first write asks the browser not to evict the replica", async () => {
+  const { page } = await device();
+  const asked = await page.evaluate(async () => {
+    let count = 0;
+    // The user never answers.
+    navigator.storage.persist = () => (count++, new Promise(() => {}));
+    await tasks.increment({ id: 1 }, { votes: 1 });
+    await tasks.increment({ id: 1 }, { votes: 1 });
+    return count;
+  });
+  assert.equal(asked, 1);
+});
+
 test("values are the same while pending, after a pull and in a query", async () => {
   await world.sql(
     `CREATE TABLE kinds (part TEXT, id BIGINT, bytes BYTEA, ratio FLOAT8, exact NUMERIC, doc JSONB, v VECTOR(2), list BIGINT[],

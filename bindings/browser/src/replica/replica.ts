@@ -121,6 +121,7 @@ export class Replica {
   #isClosed = false;
   /** The tables that were passed to `subscribe` of this object. */
   readonly #subscribed = new Set<string>();
+  #hasAskedToPersist = false;
 
   // The view.
   readonly #tables = new Map<string, Table<any>>();
@@ -255,7 +256,16 @@ export class Replica {
     this.status.publish({ ...old, connection, error });
   }
 
+  /** Asks the browser not to evict the store. It may ask the user, so nothing waits for it, and only a write causes it. */
+  #persist() {
+    if (this.#hasAskedToPersist) return;
+    this.#hasAskedToPersist = true;
+    // A worker lacks the method.
+    navigator.storage?.persist?.().catch(() => {});
+  }
+
   async #write(writes: Write[]): Promise<number> {
+    this.#persist();
     const attempt = () =>
       this.#change(({ engine }) => {
         const schemas = schemasOf(engine.call("tables"));
