@@ -39,6 +39,12 @@ const UNLISTABLE_PROVIDERS: &str = "SELECT p.name FROM pg_catalog.ndb_auth_provi
 /// A subscription of offline sync needs empty tables, and only a superuser sees the connection of the other kind.
 const UNDUMPED_SUBSCRIPTIONS: &str = "SELECT name FROM pg_catalog.ndb_subscriptions \
      UNION SELECT subname::text FROM pg_catalog.pg_subscription WHERE coalesce(subconninfo, '') = ''";
+/// Without its stamps, a loaded table loses the writes that no peer has received yet.
+const PEER_STAMPS: &str = "SELECT DISTINCT format('%I.%I', schema_name, table_name) FROM pg_catalog.ndb_peer_tables ORDER BY 1";
+/// `CREATE EXTENSION` creates these tables, so a load cannot give them their history.
+const VERSIONED_MEMBERS: &str = "SELECT format('%I.%I', v.schema_name, v.table_name) FROM pg_catalog.ndb_versioned_tables v \
+     JOIN pg_namespace n ON n.nspname = v.schema_name JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = v.table_name \
+     JOIN pg_depend d ON d.classid = 1259 AND d.objid = c.oid AND d.deptype = 'e' ORDER BY 1";
 
 /// The tables that the server has set aside. `versioned`: those that have a history.
 pub async fn set_aside(client: &Client, tables: &[Table], versioned: &[String]) -> Vec<String> {
@@ -144,6 +150,8 @@ pub async fn undumpable(client: &Client, dump: &Dump) -> Result<Vec<String>> {
     let lists = [
         (UNLISTABLE_PROVIDERS, "auth provider", dump.no_privileges),
         (UNDUMPED_SUBSCRIPTIONS, "subscription", dump.schema_only),
+        (PEER_STAMPS, "the peers' stamps of table", dump.schema_only),
+        (VERSIONED_MEMBERS, "the history of table", dump.schema_only),
     ];
     for (sql, what, _) in lists.into_iter().filter(|(_, _, is_left_out)| !is_left_out) {
         let rows = ask(client, sql).await?;

@@ -679,9 +679,21 @@ async fn a_dump_has_the_peers_and_its_counters_do_not_count_twice() {
         Node::start(&folder.path().join("copy"), 1).await,
         folder.path().join("dump.sql"),
     );
-    for (command, node) in [("dump", &a), ("load", &copy)] {
-        let url = format!("postgres://nodedb@{}/nodedb", node.server.pg);
-        let (is_good, said) = ndb(&[command, "--url", &url], &file);
+    let [source, target] =
+        [&a, &copy].map(|node| format!("postgres://nodedb@{}/nodedb", node.server.pg));
+    let (is_good, said) = ndb(
+        &["dump", "--url", &source],
+        &folder.path().join("refused.sql"),
+    );
+    assert!(
+        !is_good && said.contains("stamps of table public.notes"),
+        "{said}"
+    );
+    for arguments in [
+        &["dump", "--allow-incomplete", "--url", &source][..],
+        &["load", "--url", &target],
+    ] {
+        let (is_good, said) = ndb(arguments, &file);
         assert!(is_good, "{said}");
     }
     let peers = "SELECT concat(name, tables, url, enabled) FROM ndb_peers";

@@ -118,7 +118,7 @@ async fn a_dump_keeps_disabled_foreign_keys_and_the_state_of_each_trigger() {
 #[tokio::test]
 async fn a_dump_has_the_policies_and_triggers_of_the_members_of_an_extension() {
     let folder = Folder::new("whole-members");
-    let script = "CREATE TABLE cards (n int); ALTER TABLE cards ENABLE ROW LEVEL SECURITY; CREATE POLICY open ON cards USING (true);
+    let script = "CREATE TABLE cards (n int PRIMARY KEY); ALTER TABLE cards ENABLE ROW LEVEL SECURITY; CREATE POLICY open ON cards USING (true);
         CREATE FUNCTION same() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
         CREATE TRIGGER first BEFORE INSERT ON cards FOR EACH ROW EXECUTE FUNCTION same();";
     let extensions = folder.path().join("extensions");
@@ -153,6 +153,13 @@ async fn a_dump_has_the_policies_and_triggers_of_the_members_of_an_extension() {
         run("psql", folder.path(), &["-XAtc", names, &copy]),
         true,
         "few\nfirst\nopen\nsecond\n",
+    );
+    let versioning = "ALTER TABLE cards ADD SYSTEM VERSIONING";
+    client.batch_execute(versioning).await.expect(versioning);
+    expect(
+        ndb(&folder, &["dump", "--url", &source]),
+        false,
+        "the dump lacks the history of table public.cards",
     );
 }
 

@@ -229,18 +229,30 @@ async fn a_dump_of_the_schema_has_no_secret_and_a_plan_keeps_them() {
     );
     succeeds(&folder, &format!("schema plan --check {original}"));
 
-    succeeds(&folder, &format!("dump whole.sql {original}"));
+    succeeds(
+        &folder,
+        &format!("dump --allow-incomplete whole.sql {original}"),
+    );
     let (_, plan) = ndb(&folder, &format!("schema plan whole.sql {copy}"));
     assert!(
         plan.contains("CREATE WEBHOOK") && count(&plan) == 0,
         "{plan}"
     );
     succeeds(&folder, &format!("load schema.sql {copy}"));
-    assert_eq!(count(&succeeds(&folder, &format!("dump {copy}"))), 0);
+    assert_eq!(
+        count(&succeeds(
+            &folder,
+            &format!("dump --allow-incomplete {copy}")
+        )),
+        0
+    );
     // Files that have secrets set them. Peers are no part of a plan.
     succeeds(&folder, &format!("schema apply whole.sql {copy}"));
     assert_eq!(
-        count(&succeeds(&folder, &format!("dump {copy}"))),
+        count(&succeeds(
+            &folder,
+            &format!("dump --allow-incomplete {copy}")
+        )),
         SECRETS.len() - 1
     );
 
@@ -254,9 +266,19 @@ async fn a_dump_of_the_schema_has_no_secret_and_a_plan_keeps_them() {
         assert!(applied.contains(altered), "{applied}");
     }
     assert_eq!(
-        count(&succeeds(&folder, &format!("dump {original}"))),
+        count(&succeeds(
+            &folder,
+            &format!("dump --allow-incomplete {original}")
+        )),
         SECRETS.len()
     );
+
+    let moved = schema.replace("public.news", "public.other");
+    fs::write(folder.path().join("schema.sql"), moved).expect("a file");
+    let (_, said) = ndb(&folder, &format!("schema apply {original}"));
+    assert!(said.contains("the hidden secrets"), "{said}");
+    let kept = succeeds(&folder, &format!("dump --allow-incomplete {original}"));
+    assert_eq!(count(&kept), SECRETS.len());
 }
 
 #[tokio::test]
@@ -277,7 +299,10 @@ async fn a_copy_begins_with_its_peers_and_providers_disabled() {
     };
     succeeds(
         &folder,
-        &format!("dump whole.sql {}", url(&server, "nodedb")),
+        &format!(
+            "dump --allow-incomplete whole.sql {}",
+            url(&server, "nodedb")
+        ),
     );
     succeeds(&folder, &format!("load whole.sql {}", url(&server, "copy")));
     assert_eq!(
@@ -314,6 +339,7 @@ async fn a_copy_begins_with_its_peers_and_providers_disabled() {
 async fn a_loaded_dump_begins_with_its_webhooks_and_schedules_paused() {
     let folder = Folder::new("copy-paused");
     let (server, client) = with_secrets(&folder).await;
+    run(&client, "DROP PEER home").await;
     run(&client, "CREATE SCHEDULE daily EVERY '1 day' AS SELECT 1").await;
     succeeds(
         &folder,
