@@ -21,7 +21,7 @@ use anyhow::{Result, bail};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use crate::dump::{ask, told};
+use crate::dump::{ask, literal, told};
 use key::Key;
 use pace::Pace;
 use position::{Position, Progress};
@@ -76,6 +76,7 @@ impl Backfill<'_> {
             Some(own) => (Some(own.last.clone()), own.done, own.total),
             None => (key.last(client).await?, 0, key.count(client).await?),
         };
+        let may_move = self.has_before_trigger().await?;
         let mut progress = Progress::new(self.label, done, total)?;
         let (mut pace, mut committed, mut is_told) = (Pace::new(self.rate), Instant::now(), false);
         loop {
@@ -94,7 +95,7 @@ impl Backfill<'_> {
             }
             let (began, timeout) = (Instant::now(), pace.timeout());
             let recording = record(position.as_ref(), next.as_ref());
-            let error = match self.range(&range, timeout, recording).await {
+            let error = match self.range(&range, may_move, timeout, recording).await {
                 Err(error) => error,
                 Ok((rows, time)) => {
                     progress.advance(rows, next.as_ref());
@@ -151,24 +152,51 @@ impl Backfill<'_> {
         }
     }
 
+    /// Whether the statement fires a trigger that can assign the key of its row.
+    async fn has_before_trigger(&self) -> Result<bool> {
+        let table = format!("pg_catalog.to_regclass({})", literal(&self.update.table));
+        // The bits are those of a row trigger, of BEFORE and of UPDATE.
+        let query = format!(
+            "SELECT 1 FROM pg_catalog.pg_trigger WHERE (tgtype & 19) = 19 \
+             AND (tgrelid = {table} OR tgrelid IN (SELECT relid FROM pg_catalog.pg_partition_tree({table}))) \
+             AND pg_catalog.current_setting('backfill_mode', true) IS DISTINCT FROM 'on' LIMIT 1"
+        );
+        Ok(!ask(self.client, &query).await?.is_empty())
+    }
+
     /// Runs the transaction of one range, and returns the number of updated rows and their time. That excludes the
-    /// time of `record`, which a smaller range would not shorten.
+    /// time of `record`, which a smaller range would not shorten. With `may_move`, it fails if a row has left the range.
     async fn range(
         &self,
         range: &str,
+        may_move: bool,
         timeout: Duration,
         record: impl Future<Output = Result<()>>,
     ) -> Result<(u64, Duration)> {
         let (client, timeout) = (self.client, timeout.as_millis());
         let begin = format!("BEGIN; {LOCK_WAITS}; SET LOCAL statement_timeout = {timeout}");
         ask(client, &begin).await?;
+        let mut update = self.update.within(range);
+        if may_move {
+            update += &format!(" RETURNING {range}");
+        }
         // Deferred triggers must run with the statement's role and settings, which the record sets aside.
         let sql = format!(
-            "{}; SET CONSTRAINTS ALL IMMEDIATE; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0",
-            self.update.within(range)
+            "{update}; SET CONSTRAINTS ALL IMMEDIATE; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0"
         );
         let began = Instant::now();
         let answer = client.simple_query(&sql).await.map_err(Refused)?;
+        let has_moved = |message: &SimpleQueryMessage| match message {
+            SimpleQueryMessage::Row(row) => row.get(0) != Some("t"),
+            _ => false,
+        };
+        if answer.iter().any(has_moved) {
+            bail!(
+                "a trigger of {} changes the key of a row, which could then be updated twice\n  \
+                 disable the trigger, or run the UPDATE as an ordinary statement",
+                self.update.table
+            );
+        }
         let rows = answer.iter().find_map(|message| match message {
             SimpleQueryMessage::CommandComplete(rows) => Some(*rows),
             _ => None,

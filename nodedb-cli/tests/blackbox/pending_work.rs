@@ -45,13 +45,14 @@ async fn waiting_events_and_unsent_changes_stop_a_statement_that_would_spoil_the
 }
 
 #[tokio::test]
-async fn a_revocation_on_a_view_waits_for_the_switch_that_creates_it_again() {
+async fn a_revocation_waits_for_the_switch_that_creates_its_object_again() {
     let folder = Folder::new("switch-revoke");
     let server = Server::launch(&mut serving(&folder.path().join("data"), &[])).expect("it starts");
     let (switching, other) = (server.connect().await, server.connect().await);
     let schema = |of: &str| {
         format!(
-            "CREATE TABLE t (id int PRIMARY KEY, a {of}); CREATE VIEW v AS SELECT a FROM t; GRANT SELECT ON v TO PUBLIC;"
+            "CREATE TABLE t (id int PRIMARY KEY, a {of}); CREATE VIEW v AS SELECT a FROM t; GRANT SELECT ON v TO PUBLIC; \
+             CREATE FUNCTION f() RETURNS text BEGIN ATOMIC SELECT a::text FROM v; END; CREATE SEQUENCE s;"
         )
     };
     rows(&other, &schema("int")).await;
@@ -68,7 +69,44 @@ async fn a_revocation_on_a_view_waits_for_the_switch_that_creates_it_again() {
         }
     }
     rows(&other, "SET lock_timeout = 50").await;
-    let revoke = "REVOKE SELECT ON v FROM PUBLIC";
-    let failure = other.batch_execute(revoke).await.expect_err(revoke);
-    assert_eq!(failure.code().map(|own| own.code()), Some("55P03"));
+    for sql in [
+        "REVOKE SELECT ON v FROM PUBLIC",
+        "REVOKE EXECUTE ON FUNCTION f FROM PUBLIC",
+        "ALTER SEQUENCE s OWNED BY t.a",
+    ] {
+        let failure = other.batch_execute(sql).await.expect_err(sql);
+        assert_eq!(failure.code().map(|own| own.code()), Some("55P03"), "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn a_backfill_fails_if_a_trigger_moves_its_rows() {
+    let folder = Folder::new("backfill-moves");
+    let server = Server::launch(&mut serving(&folder.path().join("data"), &[])).expect("it starts");
+    let client = server.connect().await;
+    let moving = |step: u32| {
+        format!(
+            "CREATE OR REPLACE FUNCTION move() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.id := NEW.id + {step}; RETURN NEW; END'"
+        )
+    };
+    for sql in [
+        "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT 100 * k, 0 FROM generate_series(1, 100) k",
+        &moving(150),
+        "CREATE TRIGGER move BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION move()",
+    ] {
+        rows(&client, sql).await;
+    }
+    let migrations = folder.path().join("migrations");
+    std::fs::create_dir(&migrations).expect("a folder");
+    let backfill = "-- ndb:backfill\nUPDATE t SET n = n + 1;\n";
+    std::fs::write(migrations.join("001_add.sql"), backfill).expect("the file is written");
+    let url = format!("postgres://test@{}/nodedb", server.pg);
+    let up = || ndb(&["migrate", "up", "--url", &url, "--dir"], &migrations);
+    let (is_good, said) = up();
+    assert!(!is_good && said.contains("changes the key"), "{said}");
+    rows(&client, &moving(0)).await;
+    let (is_good, said) = up();
+    assert!(is_good, "{said}");
+    let counts = rows(&client, "SELECT DISTINCT n FROM t").await;
+    assert_eq!(counts, [[Some("1".to_owned())]]);
 }

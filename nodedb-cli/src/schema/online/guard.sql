@@ -25,10 +25,13 @@ WHERE class <> 'pg_type'::regclass AND (class, id) NOT IN (
     UNION ALL SELECT classid, objid FROM pg_depend WHERE deptype = 'i' AND refclassid = 'pg_constraint'::regclass AND objid IN (SELECT inhrelid FROM pg_inherits)
     UNION ALL SELECT 'pg_constraint'::regclass::oid, oid FROM pg_constraint WHERE coninhcount > 0 OR conparentid <> 0);
 
--- The lock of the table does not stop GRANT or REVOKE on a view. Setting a view's comment again locks its definition.
+-- The lock of the table does not stop GRANT, REVOKE or OWNED BY. Setting an object's comment again locks its definition.
 DECLARE locking text; BEGIN FOR locking IN
-    SELECT format('COMMENT ON %s %s IS %L', CASE relkind WHEN 'm' THEN 'MATERIALIZED VIEW' ELSE 'VIEW' END, oid::regclass, obj_description(oid, 'pg_class'))
-    FROM pg_class WHERE oid = ANY (ids) AND relkind IN ('v', 'm') AND relpersistence <> 't' AND pg_has_role(relowner, 'USAGE') ORDER BY oid
+    SELECT format('COMMENT ON %s %s IS %L', kind, name, obj_description(id, catalog)) FROM (
+        SELECT oid, CASE relkind WHEN 'm' THEN 'MATERIALIZED VIEW' WHEN 'v' THEN 'VIEW' ELSE 'TABLE' END, oid::regclass::text, 'pg_class', relowner
+        FROM pg_class WHERE (oid = ANY (ids) AND relkind IN ('v', 'm') OR oid = root) AND relpersistence <> 't'
+        UNION ALL SELECT oid, 'ROUTINE', oid::regprocedure::text, 'pg_proc', proowner FROM pg_proc WHERE oid = ANY (ids)
+    ) o (id, kind, name, catalog, owner) WHERE pg_has_role(owner, 'USAGE') ORDER BY id
 LOOP EXECUTE locking; END LOOP; END;
 
 WITH columns AS (SELECT * FROM pg_attribute WHERE attrelid = ANY (tables) AND attnum > 0 AND NOT attisdropped),
