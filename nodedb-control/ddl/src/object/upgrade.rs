@@ -203,13 +203,11 @@ pub fn tables_with_outdated_values(catalog: &Snapshot) -> Vec<Arc<Collection>> {
 async fn differs(ddl: &DdlContext, table: &Collection, at: usize) -> Result<bool> {
     let column = &table.columns[at];
     let query = sql!(
-        "SELECT 1 FROM {} WHERE (CAST({} AS text) COLLATE {}) IS DISTINCT FROM (CAST(CAST({} AS {}) AS text) COLLATE {}) LIMIT 1",
+        r#"SELECT 1 FROM {} WHERE (CAST({} AS text) COLLATE "C") IS DISTINCT FROM (CAST(CAST({} AS {}) AS text) COLLATE "C") LIMIT 1"#,
         history::all_versions(table),
         Sql::name(&column.name),
-        Sql::name("C"),
         Sql::stored(column.default.as_deref().unwrap_or_default())?,
-        Sql::data_type(&column.data_type),
-        Sql::name("C")
+        Sql::data_type(&column.data_type)
     );
     Ok(ddl.first_row(&table.name, &query).await?.is_some())
 }
