@@ -27,7 +27,7 @@ def entries(format_: int, phase: str, database: str, is_encrypted: bool = False)
         if subject["since"] <= format_ and (database == "nodedb" or not subject.get("once")):
             for entry in subject.get(phase, []):
                 found.append({"database": database} | ({"sql": entry} if isinstance(entry, str) else entry))
-    return found
+    return [entry for entry in found if entry.get("since", 0) <= format_]
 
 
 def connect(server: Server, database: str, user: str = "nodedb", password: str = "") -> pq.abc.PGconn:
